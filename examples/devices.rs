@@ -1,4 +1,5 @@
-//! A control node that MQTT clients connect to, and a program that hears them and answers.
+//! A control node that acts as an MQTT broker, and an application that reads temperatures from devices and
+//! switches their fans.
 //!
 //! ```text
 //! cargo run -p examples --bin devices -- 127.0.0.1:1883
@@ -12,11 +13,11 @@ use std::net::SocketAddr;
 use phalanx::prelude::*;
 use phalanx::{Mqtt, Topic};
 
-/// What devices measure, as text.
+/// The temperatures that devices publish, as JSON numbers.
 const HEAT: Topic<f32> = Topic::json("plant/+/heat");
 const FAN: Topic<bool> = Topic::json("plant/+/fan");
 
-/// Above it a fan has to run.
+/// The temperature in °C above which a fan is switched on.
 const HOT: f32 = 30.0;
 
 #[tokio::main]
@@ -25,12 +26,12 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let builder = Control::builder("factory", Secret::random()).listen("127.0.0.1:0");
     let control = builder.start().await?;
     let topics = control.topics();
-    // Each client is let in, which is refused beyond this machine.
-    println!("clients connect to {}", topics.listen_mqtt(Mqtt::tcp(listen).open()).await?);
+    // `open` admits clients without authentication. It is only allowed on a loopback address.
+    println!("listening for MQTT clients on {}", topics.listen_mqtt(Mqtt::tcp(listen).open()).await?);
 
     let mut heat = topics.subscribe(&HEAT).await?;
     while let Some(message) = heat.next().await {
-        // A device may say anything.
+        // Devices can publish anything, so skip payloads that are not numbers.
         let Ok(degrees) = message.value() else { continue };
         let fan = message.topic().as_str().replace("/heat", "/fan");
         println!("{}: {degrees} °C", message.topic());

@@ -1,4 +1,5 @@
-//! The shortest program: a control node asks a worker something. It is the one on the project's front page.
+//! The smallest complete program: a control node sends one request to a worker. The README shows the same
+//! code.
 //!
 //! ```text
 //! cargo run -p examples --bin double

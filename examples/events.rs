@@ -1,5 +1,6 @@
-//! What becomes of events that no node can keep: each missing one lies in a gap with its bounds, and nothing is lost in
-//! silence. A slow handler meets a small outbox; then a worker is killed in the middle of its task and starts again.
+//! How lost events are reported. Events are never dropped silently: the handler receives each lost range as a
+//! gap. First, a slow handler makes a small outbox overflow. Then a worker is killed during a task and
+//! restarted.
 //!
 //! ```text
 //! cargo run -p examples --bin events
@@ -15,17 +16,17 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 use tracing_subscriber::filter::LevelFilter;
 
-/// How many readings the first task emits: more than may be under way at one time and fit the outbox together.
+/// The number of readings that the first task emits. It exceeds the in-flight limit plus the outbox capacity.
 const READINGS: u64 = 5_000;
 
-/// How many bytes of unacknowledged events the worker keeps: a few dozen readings.
+/// The limit on unacknowledged events that the worker buffers, in bytes. A few dozen readings fit.
 const OUTBOX_BYTES_MAX: usize = 4 << 10;
 
-/// How long the program waits for what must come.
+/// How long to wait for the next event.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 job_class! {
-    /// The contract of a thermometer.
+    /// A job class whose task emits numbered readings as events.
     struct Thermometer = "thermometer", version 1 { task: Measure => u64, event: u64, error: String }
 }
 
@@ -35,27 +36,28 @@ struct Measure {
     then_wait: bool,
 }
 
-/// The worker's half.
+/// The task handler, which runs on the worker.
 async fn probe(cx: TaskContext<Thermometer>, measure: Measure) -> Result<u64, String> {
     for reading in 1..=measure.readings {
-        // This waits for the worker's own inbox, never for the handler on the other side.
+        // `emit` waits only for the worker's local queue, never for the event handler on the control node.
         cx.emit(reading).await?;
     }
     if measure.then_wait {
-        // Until it is told to stop, or its worker goes.
+        // Wait until the task is stopped or the worker shuts down.
         cx.recv().await;
     }
     Ok(measure.readings)
 }
 
-/// What the handler hears, told to the program.
+/// A call of the event handler, forwarded to `main`.
 enum Heard {
     Reading(u64),
     Gap(RangeInclusive<u64>),
     Ended(Result<u64, TaskError<String>>),
 }
 
-/// The control node's half. It handles nothing while its gate is closed, as one would whose database is away.
+/// The event handler, which runs on the control node. It blocks while `gate` is `false`, like a handler whose
+/// database is down.
 struct Logbook {
     gate: watch::Receiver<bool>,
     heard: mpsc::Sender<Heard>,
@@ -63,7 +65,7 @@ struct Logbook {
 
 impl Logbook {
     async fn note(&self, heard: Heard) {
-        // An error says that the program has ended.
+        // These calls fail only if `main` has returned.
         let _ = self.gate.clone().wait_for(|open| *open).await;
         let _ = self.heard.send(heard).await;
     }
@@ -99,39 +101,50 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .await?;
     let worker = worker(&control, &secret).await?;
 
-    println!("the handler is held up; the task emits {READINGS} readings and ends all the same");
+    println!("the handler is blocked; the task still emits {READINGS} readings and finishes");
     let measure = Measure { readings: READINGS, then_wait: false };
     let emitted = control.worker(worker.id()).start::<Thermometer>(measure).await?.output().await?;
-    println!("the handler goes on");
+    println!("the handler resumes");
     open_gate.send_replace(true);
     let (handled, missing, end) = follow(&mut heard).await?;
     println!("  {handled} handled + {missing} missing = {emitted} emitted");
-    assert_eq!(handled + missing, emitted, "each reading is handled, or lies in one gap");
-    assert!(missing > 0, "the outbox was too small for all");
-    assert_eq!(end, Ok(emitted), "the end of a task is never pushed out");
+    assert_eq!(handled + missing, emitted, "each reading should be handled or be in exactly one gap");
+    assert!(missing > 0, "the outbox should overflow");
+    assert_eq!(end, Ok(emitted), "the task's result should never be evicted from the outbox");
 
-    println!("\na task emits 3 readings and waits; its worker is killed and starts again");
+    println!("\na task emits 3 readings and waits; its worker is killed and restarted");
     let measure = Measure { readings: 3, then_wait: true };
     let task = control.worker(worker.id()).start::<Thermometer>(measure).await?;
     for reading in 1..=3 {
         let came = timeout(PATIENCE, heard.recv()).await?;
-        assert!(matches!(came, Some(Heard::Reading(number)) if number == reading), "readings come in order");
+        assert!(
+            matches!(came, Some(Heard::Reading(number)) if number == reading),
+            "readings should arrive in order"
+        );
         println!("  reading {reading}");
     }
-    // Dropped instead of shut down: the task is not told, and does not end.
+    // Dropping the worker simulates a crash: the task gets no stop signal and reports no result.
     drop(worker);
     let worker = self::worker(&control, &secret).await?;
     let (handled, missing, end) = follow(&mut heard).await?;
-    assert_eq!((handled, missing), (0, u64::MAX - 3), "the events that the killed worker still had are lost");
-    assert_eq!(end, Err(TaskError::Lost), "the task has ended with its worker's boot");
-    assert_eq!(task.output().await, Err(TaskError::Lost), "who waits for the output hears the same");
+    assert_eq!(
+        (handled, missing),
+        (0, u64::MAX - 3),
+        "the gap should cover everything after the last handled reading"
+    );
+    assert_eq!(end, Err(TaskError::Lost), "the task should be lost when its worker restarts");
+    assert_eq!(
+        task.output().await,
+        Err(TaskError::Lost),
+        "a caller that awaits the output should get the same error"
+    );
 
     worker.shutdown().await;
     control.shutdown().await;
     Ok(())
 }
 
-/// Starts the worker, with an outbox that is too small.
+/// Starts the worker with a deliberately small outbox.
 async fn worker(control: &Control, secret: &Secret) -> Result<Worker, Box<dyn Error>> {
     let mut config = Config::default();
     config.jobs.outbox_bytes_max = OUTBOX_BYTES_MAX;
@@ -146,7 +159,8 @@ async fn worker(control: &Control, secret: &Secret) -> Result<Worker, Box<dyn Er
     Ok(worker)
 }
 
-/// Prints what the handler hears of one task, and counts what was handled and what is missing.
+/// Prints one task's readings and gaps until it ends. Returns the number of handled readings, the number of
+/// missing readings and the task's result.
 async fn follow(
     heard: &mut mpsc::Receiver<Heard>,
 ) -> Result<(u64, u64, Result<u64, TaskError<String>>), Box<dyn Error>> {

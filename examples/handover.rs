@@ -1,5 +1,5 @@
-//! State that travels: a control node leaves while events flow, and another one goes on with the handler's state where it
-//! was, without a gap and without a repeat.
+//! Handing over an event handler's state. A control node leaves while a task emits events. Another control
+//! node continues with the same handler state, and no event is lost or repeated.
 //!
 //! ```text
 //! cargo run -p examples --bin handover
@@ -14,22 +14,22 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tracing_subscriber::filter::LevelFilter;
 
-/// How many parcels the worker weighs, and how long each takes.
+/// The number of parcels that the worker weighs.
 const PARCELS: u64 = 600;
 const PARCEL_TIME: Duration = Duration::from_millis(5);
 
-/// After how many parcels the owner leaves.
+/// The number of parcels after which the worker's owner leaves.
 const LEAVE_AFTER: u64 = 150;
 
-/// How long the program waits for the next event.
+/// How long to wait for the next event.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 job_class! {
-    /// The contract of a scale.
+    /// A job class whose task weighs a number of parcels.
     struct Scale = "scale", version 1 { task: u64 => u64, event: u64, error: String }
 }
 
-/// The worker's half: it tells the weight of each parcel, and in the end that of all.
+/// The task handler, which runs on the worker. Emits each parcel's weight and returns the total.
 async fn weigh(cx: TaskContext<Scale>, parcels: u64) -> Result<u64, String> {
     let mut sum = 0;
     for parcel in 1..=parcels {
@@ -40,14 +40,14 @@ async fn weigh(cx: TaskContext<Scale>, parcels: u64) -> Result<u64, String> {
     Ok(sum)
 }
 
-/// What the handler keeps for each task. It goes with the worker's proxy to another control node.
+/// The event handler's state for one task. It moves with the worker to the new owner.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Tally {
     count: u64,
     sum: u64,
 }
 
-/// One thing that was handled: on which control node, its number, and the state after it.
+/// A record of one handler call: the control node, the event's sequence number and the resulting state.
 #[derive(Clone, Copy)]
 struct Handled {
     on: &'static str,
@@ -56,7 +56,7 @@ struct Handled {
     ended: bool,
 }
 
-/// The control node's half.
+/// The event handler, which runs on the control nodes.
 struct Clerk {
     on: &'static str,
     handled: mpsc::Sender<Handled>,
@@ -64,7 +64,7 @@ struct Clerk {
 
 impl Clerk {
     async fn tell(&self, sequence: u64, tally: Tally, ended: bool) {
-        // An error says that the program has ended.
+        // Sending fails only if `main` has returned.
         let _ = self.handled.send(Handled { on: self.on, sequence, tally, ended }).await;
     }
 }
@@ -102,58 +102,63 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let owner = worker.owner().ok_or("a ready worker has an owner")?;
     let (leaver, stayer) = if owner == *athens.id() { (athens, sparta) } else { (sparta, athens) };
 
-    println!("{} owns the worker; the task is started on {}", leaver.id(), stayer.id());
+    println!("{} owns the worker; the task is started through {}", leaver.id(), stayer.id());
     let task = stayer.worker(worker.id()).start::<Scale>(PARCELS).await?;
     let mut ledger = Ledger::default();
     while ledger.tally.count < LEAVE_AFTER {
-        ledger.enter(timeout(PATIENCE, handled.recv()).await?.ok_or("no control node handles events")?);
+        ledger.enter(timeout(PATIENCE, handled.recv()).await?.ok_or("all control nodes have stopped")?);
     }
-    println!("after {} parcels {} begins to leave", ledger.tally.count, leaver.id());
+    println!("after {} parcels, {} starts to drain", ledger.tally.count, leaver.id());
     let leaving = tokio::spawn(async move {
         let drained = leaver.drain(DrainOptions::default()).await.finished().await;
         leaver.shutdown().await;
         drained
     });
     while !ledger.ended {
-        ledger.enter(timeout(PATIENCE, handled.recv()).await?.ok_or("no control node handles events")?);
+        ledger.enter(timeout(PATIENCE, handled.recv()).await?.ok_or("all control nodes have stopped")?);
     }
     let drained = leaving.await?;
-    println!("{owner} has given {} of {} workers away", drained.moved, drained.total);
-    assert_eq!((drained.moved, drained.blocked.len()), (drained.total, 0), "nothing was in the way");
+    println!("{owner} handed over {} of {} workers", drained.moved, drained.total);
+    assert_eq!((drained.moved, drained.blocked.len()), (drained.total, 0), "nothing should block the drain");
     for (on, first, last) in &ledger.batches {
         println!("  handled on {on}: parcels {first} to {last}");
     }
     let Tally { count, sum } = ledger.tally;
-    println!("{} says: {count} parcels, {sum} in all", stayer.id());
-    println!("the task says: {} in all", task.output().await?);
-    assert_eq!((count, sum), (PARCELS, task.output().await?), "the handler has counted what the worker has");
+    println!("the handler on {} counted {count} parcels with a total weight of {sum}", stayer.id());
+    println!("the task returned a total weight of {}", task.output().await?);
+    assert_eq!((count, sum), (PARCELS, task.output().await?), "the handler's totals should match the task's");
     let owners: Vec<&str> = ledger.batches.iter().map(|(on, ..)| *on).collect();
-    assert_eq!(owners, [owner.as_str(), stayer.id().as_str()], "the events moved once, with the worker");
+    assert_eq!(
+        owners,
+        [owner.as_str(), stayer.id().as_str()],
+        "event handling should move once, with the worker"
+    );
 
     worker.shutdown().await;
     stayer.shutdown().await;
     Ok(())
 }
 
-/// What was handled, in order; it takes nothing twice and lets nothing be left out.
+/// Checks that events are handled in order, with none skipped or repeated.
 #[derive(Default)]
 struct Ledger {
     tally: Tally,
     ended: bool,
-    /// Control node, first and last parcel.
+    /// Runs of consecutive parcels handled by one control node: the node, the first parcel and the last
+    /// parcel.
     batches: Vec<(&'static str, u64, u64)>,
 }
 
 impl Ledger {
     fn enter(&mut self, handled: Handled) {
         let Handled { on, sequence, tally, ended } = handled;
-        assert_eq!(sequence, self.tally.count + 1, "no event is missing, and none comes twice");
+        assert_eq!(sequence, self.tally.count + 1, "no event should be skipped or repeated");
         self.ended = ended;
         if ended {
-            assert_eq!(tally, self.tally, "the end finds the state as the last event left it");
+            assert_eq!(tally, self.tally, "`ended` should see the state that the last event left");
             return;
         }
-        assert_eq!(tally.count, sequence, "the state knows every event before this one");
+        assert_eq!(tally.count, sequence, "the state should include all earlier events");
         self.tally = tally;
         match self.batches.last_mut() {
             Some((same, _, last)) if *same == on => *last = sequence,

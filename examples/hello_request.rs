@@ -1,4 +1,5 @@
-//! A cluster of two control nodes and two workers in one process: any control node asks any worker.
+//! A cluster of two control nodes and two workers in one process. Any control node can send a request to any
+//! worker.
 //!
 //! ```text
 //! cargo run -p examples --bin hello_request
@@ -11,7 +12,7 @@ use phalanx::{IntoPeers, Reason};
 use tracing_subscriber::filter::LevelFilter;
 
 job_class! {
-    /// The contract: what can be asked, and what is answered.
+    /// The job class, which defines the request and response types.
     struct Greeting = "greeting", version 1 { request: Hello => String }
 }
 
@@ -20,7 +21,7 @@ struct Hello {
     from: String,
 }
 
-/// The worker's half.
+/// The request handler, which runs on the worker.
 async fn greet(cx: RequestContext, hello: Hello) -> Result<String, Nothing> {
     Ok(format!("good day, {}! {} at your service", hello.from, cx.worker()))
 }
@@ -38,7 +39,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     let mut workers = Vec::new();
     for name in ["leonidas", "pericles"] {
-        // Workers get only their own part of the secret: with it no worker can pose as a control node.
+        // Workers get a credential instead of the full secret, so they cannot impersonate a control node.
         let worker = Worker::builder("hellas", secret.worker_credential())
             .id(name)
             .peers([athens.local_addr(), sparta.local_addr()])
@@ -47,7 +48,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
             .await?;
         worker.wait_ready().await?;
         println!(
-            "{name} is ready; its proxy is on {}",
+            "{name} is ready; its owner is {}",
             worker.owner().map_or("-".into(), |node| node.to_string())
         );
         workers.push(worker);
@@ -58,7 +59,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         for name in ["leonidas", "pericles"] {
             let hello = Hello { from: control.id().to_string() };
             let answer = control.worker(&name.parse()?).request::<Greeting>(hello).await?;
-            println!("{} asks {name}: {answer}", control.id());
+            println!("{} calls {name}: {answer}", control.id());
         }
     }
 
@@ -66,9 +67,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let answer = athens.worker(&stranger).request::<Greeting>(Hello { from: "athens".into() }).await;
     match answer {
         Err(CallError::NotExecuted(Reason::NotFound)) => {
-            println!("athens asks xerxes: no control node knows this worker")
+            println!("athens calls xerxes: worker not found")
         }
-        other => println!("athens asks xerxes: {other:?}"),
+        other => println!("athens calls xerxes: {other:?}"),
     }
 
     for worker in &workers {

@@ -1,5 +1,6 @@
-//! A job: three tasks that are kept at three, whatever happens to the workers and control nodes. One worker is killed, then the
-//! control node that supervises the job; then the job is scaled, and a new version of it is rolled out.
+//! A job that keeps three tasks running through node failures. A worker is killed, then the control node that
+//! supervises the job stops and a second worker is killed. Finally, the job is scaled up and gets a rolling
+//! update.
 //!
 //! ```text
 //! cargo run -p examples --bin jobs
@@ -13,11 +14,11 @@ use phalanx::prelude::*;
 use phalanx::{Config, Count, JobName, JobSpec, Jobs, LostPolicy, Requirements, UpdatePolicy};
 
 job_class! {
-    /// The contract: a kiosk that is open until it is told to stop.
+    /// A job class whose task keeps a kiosk open until it is stopped.
     struct Kiosk = "kiosk", version 1 { task: String => () }
 }
 
-/// The worker's half.
+/// The task handler, which runs on the worker.
 async fn keep_open(cx: TaskContext<Kiosk>, ware: String) -> Result<(), Nothing> {
     cx.log(format!("sells {ware}")).await;
     loop {
@@ -28,10 +29,10 @@ async fn keep_open(cx: TaskContext<Kiosk>, ware: String) -> Result<(), Nothing> 
     }
 }
 
-/// How long the program waits for anything.
+/// How long to wait for each step.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Prints where the job runs, and returns when so many tasks of it do.
+/// Waits until `count` tasks of the job are running, then prints the heading `step` and each task's worker.
 async fn runs(control: &Control, name: &JobName, count: usize, what: &str) -> Result<(), Box<dyn Error>> {
     let running = async {
         loop {
@@ -48,7 +49,9 @@ async fn runs(control: &Control, name: &JobName, count: usize, what: &str) -> Re
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    let at = tokio::time::timeout(PATIENCE, running).await.map_err(|_| format!("not {what}"))?;
+    let at = tokio::time::timeout(PATIENCE, running)
+        .await
+        .map_err(|_| format!("timed out waiting until {what}"))?;
     println!("{what}:");
     at.iter().for_each(|(instance, worker)| println!("    {instance} on {worker}"));
     Ok(())
@@ -86,14 +89,14 @@ async fn main() -> Result<(), Box<dyn Error>> {
     runs(&controls[2], &name, 3, "three kiosks are open").await?;
 
     drop(workers.remove(0));
-    runs(&controls[2], &name, 3, "ant is gone, and its kiosk is open elsewhere").await?;
+    runs(&controls[2], &name, 3, "ant is killed, and its kiosk has moved").await?;
 
     controls.remove(0).shutdown().await;
     drop(workers.remove(0));
-    runs(&controls[1], &name, 3, "athens is gone, and bee with all it had").await?;
+    runs(&controls[1], &name, 3, "athens has stopped, bee is killed, and all kiosks are on cat").await?;
 
     controls[0].jobs().change(&name, |job| job.count = Count::Exactly(5)).await?;
-    runs(&controls[1], &name, 5, "five are wanted").await?;
+    runs(&controls[1], &name, 5, "the job is scaled to five kiosks").await?;
 
     let spec = JobSpec { count: Count::Exactly(5), body: postcard::to_stdvec("flowers")?.into(), ..spec };
     let applied = controls[1].jobs().apply(spec).await?;
@@ -109,8 +112,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, replaced).await.map_err(|_| "the flowers do not sell")?;
-    runs(&controls[1], &name, 5, "all of them sell flowers now, one after the other").await?;
+    tokio::time::timeout(PATIENCE, replaced).await.map_err(|_| "the rolling update timed out")?;
+    runs(&controls[1], &name, 5, "all kiosks sell flowers after a rolling update").await?;
 
     for control in controls {
         control.shutdown().await;

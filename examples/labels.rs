@@ -1,4 +1,5 @@
-//! Workers with labels: list them on any control node, choose by label, and label one anew while it runs.
+//! Worker labels: listing workers from any control node, selecting them by label, and changing a running
+//! worker's labels.
 //!
 //! ```text
 //! cargo run -p examples --bin labels
@@ -12,10 +13,10 @@ use phalanx::{ClusterEvent, ClusterEvents, IntoPeers, NodeStatus, NodeSummary};
 use tokio::time::timeout;
 use tracing_subscriber::filter::LevelFilter;
 
-/// How long the program waits for an event that must come.
+/// How long to wait for the label change event.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// What each worker is labelled with at its start.
+/// The name and initial labels of each worker.
 const CAMERAS: [(&str, &str); 3] = [
     ("cam-1", "camera;site=harbour;night, room;floor=1"),
     ("cam-2", "camera;site=harbour"),
@@ -23,11 +24,11 @@ const CAMERAS: [(&str, &str); 3] = [
 ];
 
 job_class! {
-    /// The contract of a camera.
+    /// A job class whose request returns a picture.
     struct Camera = "camera", version 1 { request: () => String }
 }
 
-/// The worker's half.
+/// The request handler, which runs on the worker.
 async fn picture(cx: RequestContext, (): ()) -> Result<String, Nothing> {
     Ok(format!("a picture by {}", cx.worker()))
 }
@@ -51,37 +52,48 @@ async fn main() -> Result<(), Box<dyn Error>> {
             .start()
             .await?;
         worker.wait_ready().await?;
-        // The worker knows that it has an owner a moment before the owner does, and the owner is who lists it.
+        // The list comes from the worker's owner, which sees the worker as ready slightly later than the
+        // worker itself. Querying the status waits for that.
         assert_eq!(athens.worker(worker.id()).status().await?, NodeStatus::Ready);
         workers.push(worker);
     }
 
-    println!("the cameras, as sparta lists them:");
+    println!("cameras listed by sparta:");
     let before = cameras(&sparta).await;
-    assert_eq!(before.len(), CAMERAS.len(), "each camera is listed");
+    assert_eq!(before.len(), CAMERAS.len(), "every camera should be listed");
 
-    println!("\npictures from the harbour, asked on athens:");
+    println!("\npictures from the harbour, requested through athens:");
     let mut pictures = Vec::new();
     for camera in before.iter().filter(|node| at(node, "harbour")) {
         pictures.push(athens.worker(&camera.node).request::<Camera>(()).await?);
     }
     println!("  {}", pictures.join("\n  "));
-    assert_eq!(pictures, ["a picture by cam-1", "a picture by cam-2"], "two cameras are at the harbour");
+    assert_eq!(
+        pictures,
+        ["a picture by cam-1", "a picture by cam-2"],
+        "two cameras should be at the harbour"
+    );
 
-    // Events of a worker are told where its proxy is; it is labelled through the other control node.
+    // A worker's events are emitted on its owner. Subscribe there, and change the labels through the other
+    // control node.
     let moved = &before[1];
     let (owner, other) = if moved.owner == *athens.id() { (&athens, &sparta) } else { (&sparta, &athens) };
     let mut events = owner.subscribe();
-    println!("\n{} moves to the station; {} says so, {} hosts it:", moved.node, other.id(), owner.id());
+    println!(
+        "\n{} moves to the station (requested through {}, owned by {}):",
+        moved.node,
+        other.id(),
+        owner.id()
+    );
     let labels = "camera;site=station".parse()?;
     other.worker(&moved.node).set_labels(labels).await?;
     timeout(PATIENCE, labelled(&mut events, &moved.node)).await??;
-    println!("  event on {}: {} is labelled anew", owner.id(), moved.node);
+    println!("  event on {}: the labels of {} changed", owner.id(), moved.node);
 
-    println!("\nthe cameras, as {} lists them now:", other.id());
+    println!("\ncameras now listed by {}:", other.id());
     let after = cameras(other).await;
     let at_station: Vec<bool> = after.iter().map(|node| at(node, "station")).collect();
-    assert_eq!(at_station, [false, true, true], "the list follows the event");
+    assert_eq!(at_station, [false, true, true], "the list should show the new labels after the event");
 
     for worker in &workers {
         worker.shutdown().await;
@@ -91,15 +103,16 @@ async fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Whether a node is a camera at this site: `camera` is an item of its labels, `site` a key of the item.
+/// Returns whether `node` is a camera at `site`, that is, whether its `camera` label has that value for the
+/// `site` key.
 fn at(node: &NodeSummary, site: &str) -> bool {
     node.labels.item("camera").is_some_and(|camera| camera.value("site") == Some(site))
 }
 
-/// Lists every node that is labelled as a camera, whichever control node hosts it, and prints them.
+/// Prints and returns all nodes in the cluster that have the `camera` label.
 async fn cameras(control: &Control) -> Vec<NodeSummary> {
     let mut listed = control.nodes().await;
-    assert!(listed.silent.is_empty(), "each control node answers");
+    assert!(listed.silent.is_empty(), "every control node should respond");
     listed.nodes.retain(|node| node.labels.item("camera").is_some());
     for NodeSummary { node, owner, status, labels, .. } in &listed.nodes {
         println!("  {node:<6} {status:<6} hosted by {owner:<7} {labels}");
@@ -107,7 +120,7 @@ async fn cameras(control: &Control) -> Vec<NodeSummary> {
     listed.nodes
 }
 
-/// Waits until a worker is labelled anew.
+/// Waits for the event that reports a change to the labels of `camera`.
 async fn labelled(events: &mut ClusterEvents, camera: &NodeId) -> Result<(), Box<dyn Error>> {
     while let Some(event) = events.next().await {
         if matches!(&event, ClusterEvent::Labelled { worker } if worker == camera) {

@@ -1,5 +1,6 @@
-//! A job class under faults: whole clusters in this one thread, in virtual time, each from a seed. Nodes crash, are cut off,
-//! stop and leave, while parcels are being booked; in the end none was booked twice, and each promise was kept.
+//! Testing a job class with fault injection. Each seed simulates a whole cluster on one thread in virtual
+//! time. Nodes crash, are partitioned, pause and leave while parcels are booked. The example checks that no
+//! parcel is booked twice and that all of Phalanx's guarantees hold.
 //!
 //! ```text
 //! cargo run -p examples --bin survives
@@ -18,18 +19,18 @@ use sim::{Class, Cluster, Faults, Report, properties};
 const CONTROLS: usize = 3;
 const WORKERS: usize = 2;
 
-/// How long things go wrong, in each of the clusters.
+/// How long faults are injected in each simulation.
 const FAULT_TIME: Duration = Duration::from_secs(20);
 
-/// The seeds, unless the environment names one.
+/// The seeds to run if `PHALANX_SIM_SEED` is not set.
 const SEEDS: std::ops::RangeInclusive<u64> = 1..=3;
 
 job_class! {
-    /// The contract: book the parcel of this number.
+    /// A job class whose request books the parcel with the given number.
     struct Booking = "booking", version 1 { request: u64 => () }
 }
 
-/// How often each parcel was booked. It outlives every node, as a database elsewhere does.
+/// The number of times that each parcel was booked. Like an external database, it survives node crashes.
 #[derive(Clone, Default)]
 struct Book(Arc<Mutex<BTreeMap<u64, u32>>>);
 
@@ -43,17 +44,17 @@ impl Book {
     }
 }
 
-/// The worker's half.
+/// The request handler, which runs on the workers.
 impl JobHandler<Booking> for Book {
     async fn request(&self, _: RequestContext, parcel: u64) -> Result<(), Nothing> {
         self.enter(parcel);
-        // Time to crash between the effect and the answer.
+        // Leave time for a crash between the side effect and the response.
         tokio::time::sleep(Duration::from_millis(20)).await;
         Ok(())
     }
 }
 
-/// What callers were told.
+/// The number of calls with each outcome, as seen by the caller.
 #[derive(Clone, Default)]
 struct Told(Arc<Mutex<BTreeMap<&'static str, u32>>>);
 
@@ -73,7 +74,7 @@ fn main() {
     }
 }
 
-/// Runs one cluster through its faults, and two minutes longer.
+/// Simulates one cluster for `FAULT_TIME` with faults, and then for two minutes without.
 fn survive(seed: u64, book: &Book, told: &Told) -> Report {
     let classes = [Class::Crash, Class::LostDisk, Class::Partition, Class::Pause, Class::Loss, Class::Leave];
     let clerk = book.clone();
@@ -82,7 +83,7 @@ fn survive(seed: u64, book: &Book, told: &Told) -> Report {
         .workers(WORKERS)
         .faults(Faults::only(classes).episodes_per_minute(18.0))
         .fault_time(FAULT_TIME)
-        // The kit's own job class counts calls, tasks, events and transfers beside ours.
+        // Also run the simulator's built-in job class, which exercises calls, tasks, events and transfers.
         .probed()
         .worker(move |builder, _| builder.job::<Booking>(clerk.clone()))
         .run_seed(seed, async |cluster| book_parcels(&cluster, book, told).await)
@@ -92,21 +93,22 @@ async fn book_parcels(cluster: &Cluster, book: &Book, told: &Told) {
     let mut parcel = 0;
     while cluster.elapsed() < FAULT_TIME {
         parcel += 1;
-        let worker: NodeId = format!("worker-{}", parcel as usize % WORKERS + 1).parse().expect("a name");
+        let worker: NodeId =
+            format!("worker-{}", parcel as usize % WORKERS + 1).parse().expect("the worker name is valid");
         let options = CallOptions { deadline: Duration::from_secs(3), ..CallOptions::default() };
         let asked = cluster.any_control().worker(&worker).with(options).request::<Booking>(parcel).await;
         match asked {
             Ok(()) => {
-                assert_eq!(book.times(parcel), 1, "parcel {parcel} is booked");
+                assert_eq!(book.times(parcel), 1, "parcel {parcel} should be booked once");
                 told.count("booked");
             }
             Err(CallError::NotExecuted(_)) => {
-                assert_eq!(book.times(parcel), 0, "parcel {parcel} is not booked");
+                assert_eq!(book.times(parcel), 0, "parcel {parcel} should not be booked");
                 told.count("not booked");
             }
             Err(_) => {
-                assert!(book.times(parcel) <= 1, "parcel {parcel} is not booked twice");
-                told.count("in doubt");
+                assert!(book.times(parcel) <= 1, "parcel {parcel} should be booked at most once");
+                told.count("outcome unknown");
             }
         }
         cluster.sleep(Duration::from_millis(100)).await;
@@ -122,17 +124,21 @@ fn show(report: &Report, told: &Told) {
     let told: Vec<String> = told.iter().map(|(what, count)| format!("{count} {what}")).collect();
     println!("  parcels: {}", told.join(", "));
     let counts = &report.counts;
-    println!("  calls: {}, of which {} were answered", counts.calls, counts.calls_done);
+    println!("  calls: {} made, {} completed", counts.calls, counts.calls_done);
     println!(
-        "  events: {}, of which {} came again after a failure; gaps: {}",
+        "  events: {} in total, {} redelivered after a failure; gaps: {}",
         counts.events, counts.events_again, counts.gaps
     );
-    println!("  owners granted: {}, {} of them by a handover", counts.grants, counts.handovers);
+    println!("  ownership grants: {} in total, {} by handover", counts.grants, counts.handovers);
     println!(
         "  {} datagrams in {} simulated seconds, hash {}",
         report.datagrams,
         report.simulated.as_secs(),
         &report.hash[..8]
     );
-    println!("  checked: {} promises, broken: {}\n", properties::name::ALL.len(), report.violations.len());
+    println!(
+        "  properties checked: {}; violations: {}\n",
+        properties::name::ALL.len(),
+        report.violations.len()
+    );
 }

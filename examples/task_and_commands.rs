@@ -1,4 +1,5 @@
-//! A task on a worker: it counts down, tells how far it is, takes commands, and gets a file on a stream of its own.
+//! A countdown task that reports progress as events, accepts commands and receives a large transfer on a
+//! separate stream.
 //!
 //! ```text
 //! cargo run -p examples --bin task_and_commands
@@ -13,7 +14,7 @@ use phalanx::prelude::*;
 use tracing_subscriber::filter::LevelFilter;
 
 job_class! {
-    /// The contract of a launch.
+    /// A job class whose task counts down to a launch.
     struct Launch = "launch", version 1 {
         task: u32 => String,
         command: Knob => u32,
@@ -35,12 +36,12 @@ enum Progress {
     Holding,
 }
 
-/// The worker's half: the future is the task.
+/// The task handler, which runs on the worker. The task lasts until `task` returns.
 struct Pad;
 
 impl JobHandler<Launch> for Pad {
     async fn task(&self, cx: TaskContext<Launch>, from: u32) -> Result<String, String> {
-        let mut fuel = cx.transfer().await.ok_or("the worker stops")?;
+        let mut fuel = cx.transfer().await.ok_or("the worker is shutting down")?;
         let mut bytes = 0;
         while let Some(chunk) = fuel.next().await {
             bytes += chunk?.len() as u64;
@@ -74,7 +75,7 @@ impl JobHandler<Launch> for Pad {
     }
 }
 
-/// The control node's half: what becomes of events.
+/// The event handler, which runs on the control node.
 struct Board;
 
 impl EventHandler<Launch> for Board {
@@ -86,11 +87,11 @@ impl EventHandler<Launch> for Board {
     }
 
     async fn gap(&self, cx: &EventContext, _: &mut u32, missing: RangeInclusive<u64>) {
-        println!("  events {missing:?} of {} did not fit", cx.worker);
+        println!("  events {missing:?} of {} were lost", cx.worker);
     }
 
     async fn ended(&self, cx: &EventContext, seen: &mut u32, end: Result<String, TaskError<String>>) {
-        println!("  the task on {} has ended after {seen} events: {end:?}", cx.worker);
+        println!("  the task on {} ended after {seen} events: {end:?}", cx.worker);
     }
 }
 
@@ -113,11 +114,11 @@ async fn main() -> Result<(), Box<dyn Error>> {
     worker.wait_ready().await?;
     let pad: NodeId = "pad-39a".parse()?;
 
-    println!("start a count-down from 6");
+    println!("starting a countdown from 6");
     let task = control.worker(&pad).start::<Launch>(6).await?;
     let receipt = task.send_bytes(vec![7; 3 << 20]).await?;
     println!(
-        "sent {} bytes; the worker's own hash of them begins with {:02x?}",
+        "sent {} bytes; the hash that the worker computed starts with {:02x?}",
         receipt.bytes,
         &receipt.blake3[..4]
     );
@@ -128,7 +129,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     println!("resume: at {}", task.command(Knob::Resume).await?);
     println!("output: {}", task.output().await?);
 
-    println!("\nstart another one, and stop it");
+    println!("\nstarting another countdown and stopping it");
     let task = control.worker(&pad).start::<Launch>(1_000).await?;
     task.send_bytes("a little").await?;
     tokio::time::sleep(Duration::from_millis(250)).await;

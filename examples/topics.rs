@@ -1,4 +1,5 @@
-//! What one program publishes, subscribers at any control node or worker get; and those that come later get the last word.
+//! Publish and subscribe across control nodes and workers. A late subscriber receives the topic's retained
+//! message.
 //!
 //! ```text
 //! cargo run -p examples --bin topics
@@ -12,7 +13,7 @@ use phalanx::{IntoPeers, Topic};
 /// The temperature of each machine.
 const HEAT: Topic<f32> = Topic::json("plant/+/heat");
 
-/// That of each worker's own machine.
+/// The temperature that each worker reports for itself.
 const OWN_HEAT: Topic<f32> = Topic::json("workers/+/heat");
 
 #[tokio::main]
@@ -30,9 +31,10 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     let mut late = athens.topics().subscribe(&HEAT).await?;
     let message = late.next().await.ok_or("athens has stopped")?;
-    println!("{}: {} °C, as was said before", message.topic(), message.value()?);
+    println!("{}: {} °C, retained", message.topic(), message.value()?);
 
-    // A worker may publish and read below its own name. Rules allow it more.
+    // By default, a worker may only publish and subscribe under `workers/NAME/#`. Access rules can allow
+    // more.
     let builder = Worker::builder("factory", secret.worker_credential()).id("corinth");
     let corinth = builder.peers(athens.local_addr()).start().await?;
     let mut heat = athens.topics().subscribe(&OWN_HEAT).await?;

@@ -1,5 +1,5 @@
-//! Commands to a running task: a worker transcodes a camera's picture until it is told to finish, pauses when it is told to, and says
-//! all the while how far it is.
+//! Sending commands to a running task. A worker transcodes a camera feed and reports its progress, and the
+//! caller pauses, resumes and finishes the task.
 //!
 //! ```text
 //! cargo run -p examples --bin transcode
@@ -11,10 +11,10 @@ use std::time::Duration;
 use phalanx::prelude::*;
 use tokio::time::sleep;
 
-/// How long one frame takes.
+/// The simulated time to transcode one frame.
 const FRAME_TIME: Duration = Duration::from_millis(10);
 
-/// What a running task can be told.
+/// A command for a running task.
 #[derive(Serialize, Deserialize)]
 enum Knob {
     Pause,
@@ -23,21 +23,22 @@ enum Knob {
 }
 
 job_class! {
-    /// The contract, which both halves share: a name, a version, and the types that travel.
+    /// The job class that callers and workers share: a name, a version and the message types.
     struct Transcode = "transcode", version 1 {
-        /// A short question: can the worker read this format?
+        /// Asks whether the worker can read a format.
         request: String => bool,
-        /// A long piece of work: the source, and in the end how many frames it had.
+        /// Transcodes a source and returns its number of frames.
         task: String => u64,
-        /// Answered by the number of frames that are done.
+        /// Controls the task and returns the number of frames done so far.
         command: Knob => u64,
-        /// What the task tells on its way: the number of frames that are done.
+        /// Reports progress as the number of frames done so far.
         event: u64,
         error: String,
     }
 }
 
-/// The worker's half. The future is the task: it goes on when links are lost, and ends when this returns.
+/// The task handler, which runs on the worker. The task survives lost connections and ends when this function
+/// returns.
 async fn transcode(cx: TaskContext<Transcode>, source: String) -> Result<u64, String> {
     let (mut frames, mut is_paused) = (0, false);
     loop {
@@ -65,19 +66,20 @@ async fn transcode(cx: TaskContext<Transcode>, source: String) -> Result<u64, St
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let secret = Secret::random(); // or `text.parse()?`, with a text from `secret.expose()`
+    let secret = Secret::random(); // or parse a string from `secret.expose()`
 
-    // The control node's half is what becomes of events. Each control node of a cluster is told where some others are, by `peers`.
+    // The control node handles the task's events. In a cluster with several control nodes, use `peers` to
+    // give each the addresses of some others.
     let control = Control::builder("media", &secret)
         .id("control-1")
-        .listen("127.0.0.1:0") // `0.0.0.0:7000` unless it is told
+        .listen("127.0.0.1:0") // the default is `0.0.0.0:7000`
         .events::<Transcode>(event_fn(async |cx: EventContext, frame| {
             println!("  {}: frame {frame} is done", cx.worker);
         }))
         .start()
         .await?;
 
-    // A worker gets its own part of the secret only: with it no worker can pose as a control node.
+    // Workers get a credential instead of the full secret, so they cannot impersonate a control node.
     let worker = Worker::builder("media", secret.worker_credential())
         .id("camera-7")
         .peers(control.local_addr())
@@ -86,7 +88,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .await?;
     worker.wait_ready().await?;
 
-    // From any control node to any worker, whichever control node that is connected to.
+    // Any control node can call any worker, even one that is connected to another control node.
     let camera = control.worker(worker.id());
     println!("reads h264: {}", camera.request::<Transcode>("h264".to_owned()).await?);
     let task = camera.start::<Transcode>("the harbour".to_owned()).await?;
@@ -95,7 +97,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     println!("paused after {paused} frames");
     sleep(5 * FRAME_TIME).await;
     let resumed = task.command(Knob::Resume).await?;
-    assert_eq!(paused, resumed, "a paused task does nothing");
+    assert_eq!(paused, resumed, "a paused task should make no progress");
     println!("resumed after {resumed} frames");
     sleep(5 * FRAME_TIME).await;
     let finished = task.command(Knob::Finish).await?;

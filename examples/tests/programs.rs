@@ -1,25 +1,30 @@
-//! The examples do what they say: those that take a moment are run.
+//! Runs the examples that finish quickly and checks their output.
 
 use std::process::Command;
 
-/// Runs a program to its end, which must be a good one. Returns what it has printed.
+/// Runs a program, asserts that it succeeds and returns its stdout.
 fn printed_by(program: &str) -> String {
-    let output = Command::new(program).output().expect("the program starts");
+    let output = Command::new(program).output().expect("the example should start");
     let [out, err] = [output.stdout, output.stderr].map(|text| String::from_utf8_lossy(&text).into_owned());
     assert!(output.status.success(), "{program}: {out}{err}");
     out
 }
 
-/// A text without its white space: `double.rs` is formatted, and the front page is short.
+/// Removes all whitespace, because the READMEs format the program more compactly than rustfmt does.
 fn dense(text: &str) -> String {
     text.split_whitespace().collect()
 }
 
 #[test]
 fn the_program_on_the_front_page_prints_its_answer() {
-    let (_, program) = include_str!("../double.rs").split_once("\n\n").expect("words, then a program");
+    let (_, program) = include_str!("../double.rs")
+        .split_once("\n\n")
+        .expect("a blank line should follow the header comment");
     let pages = [include_str!("../../README.md"), include_str!("../../crates/phalanx/README.md")];
-    assert!(pages.iter().all(|page| dense(page).contains(&dense(program))), "a page shows another program");
+    assert!(
+        pages.iter().all(|page| dense(page).contains(&dense(program))),
+        "a README differs from double.rs"
+    );
     assert_eq!(printed_by(env!("CARGO_BIN_EXE_double")), "42\n");
 }
 
@@ -49,7 +54,7 @@ fn what_is_published_comes_to_subscribers_and_the_last_word_to_later_ones() {
     let said = printed_by(env!("CARGO_BIN_EXE_topics"));
     let lines = [
         "plant/7/heat: 21.5 °C",
-        "plant/7/heat: 21.5 °C, as was said before",
+        "plant/7/heat: 21.5 °C, retained",
         "workers/corinth/heat: 19 °C, from a worker",
     ];
     assert_eq!(said.lines().collect::<Vec<_>>(), lines);
@@ -58,8 +63,8 @@ fn what_is_published_comes_to_subscribers_and_the_last_word_to_later_ones() {
 #[test]
 fn each_sample_counts_once_though_a_worker_is_killed() {
     let said = printed_by(env!("CARGO_BIN_EXE_time_series"));
-    assert!(said.contains("\n600 samples inserted, 600 counted once, 0 more often\n"), "{said}");
-    // Every half minute 600 of them: five hours, in which each machine has a third.
+    assert!(said.contains("\n600 samples inserted, 600 counted once, 0 counted more than once\n"), "{said}");
+    // 600 samples, 30 s apart, span five hours. Each machine has a third of the samples.
     let hours: Vec<&str> = said.lines().skip_while(|line| !line.starts_with("hour")).skip(1).collect();
     assert_eq!(hours.len(), 5, "{said}");
     assert_eq!(hours[0], "   0     40  20.02  22.36  21.19", "{said}");

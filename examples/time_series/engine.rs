@@ -1,4 +1,4 @@
-//! The engine: samples in a database of their own for each copy, by series and time.
+//! The storage engine. Each replica keeps its samples in its own redb database, ordered by series and time.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -7,9 +7,10 @@ use phalanx::prelude::*;
 use phalanx::{Engine, Stamped};
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 
-/// The values of each series in the order of time. The last part of the key tells samples of one millisecond apart.
+/// Sample values, keyed by series, time and a sequence number that distinguishes samples of the same
+/// millisecond.
 const SAMPLES: TableDefinition<'_, (&str, u64, u64), f64> = TableDefinition::new("samples");
-/// How far the records are applied, in the transaction that applies them.
+/// The sequence number of the last applied entry. It is updated in the same transaction as the samples.
 const APPLIED: TableDefinition<'_, (), u64> = TableDefinition::new("applied");
 
 /// One measurement.
@@ -21,18 +22,18 @@ pub(crate) struct Sample {
     pub(crate) value: f64,
 }
 
-/// Asks for a metric in a range of time, in buckets of equal length.
+/// A query for one metric over a time range, aggregated into buckets of equal length.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Question {
     pub(crate) metric: String,
-    /// Only series that have all of these.
+    /// The tags that a series must have to be included.
     pub(crate) tags: BTreeMap<String, String>,
-    /// From here on, and before there.
+    /// The start (inclusive) and end (exclusive) of the time range.
     pub(crate) time_ms: (u64, u64),
     pub(crate) bucket_ms: u64,
 }
 
-/// What the samples of one bucket come to.
+/// The aggregate of the samples in one bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Summary {
     pub(crate) count: u64,
@@ -58,7 +59,7 @@ impl Summary {
     }
 }
 
-/// The name of a series: its metric and its tags in their order. Control characters stand between them.
+/// Returns the key of a series: the metric and its sorted tags, separated by control characters.
 fn series(metric: &str, tags: &BTreeMap<String, String>) -> String {
     let tags = tags.iter().map(|(name, value)| format!("\u{1}{name}\u{2}{value}"));
     format!("{metric}{}\u{1}", tags.collect::<String>())
@@ -74,7 +75,7 @@ impl Engine for TimeSeries {
     const VERSION: u32 = 1;
     type Write = Sample;
     type Query = Question;
-    /// By the begin of each bucket.
+    /// Summaries keyed by the start time of their bucket.
     type Found = BTreeMap<u64, Summary>;
 
     fn open(folder: &Path) -> Result<Self, AnyError> {
@@ -95,7 +96,7 @@ impl Engine for TimeSeries {
         {
             let mut samples = transaction.open_table(SAMPLES)?;
             for (at, Stamped { record, .. }) in (0..).zip(records) {
-                // So many records no entry has: each key is another one.
+                // An entry has fewer than 2^24 records, so this number is unique.
                 let number = (self.applied + 1) << 24 | at;
                 samples.insert(
                     (series(&record.metric, &record.tags).as_str(), record.time_ms, number),
@@ -123,7 +124,7 @@ impl Engine for TimeSeries {
             tags.iter().all(|(name, value)| series.contains(&format!("\u{1}{name}\u{2}{value}\u{1}")))
         };
         let (mut found, mut next) = (Self::Found::new(), (first.clone(), *from));
-        // From series to series, and in each only through the range of time.
+        // Skip from one series to the next, and scan only the requested time range of each.
         while let Some(sample) = samples.range((next.0.as_str(), next.1, 0)..)?.next() {
             let series = sample?.0.value().0.to_owned();
             if !series.starts_with(&first) {

@@ -1,6 +1,8 @@
-//! Metrics with tags, inserted at any control node, and asked by time: count, sum, min, max and average in buckets.
+//! A replicated time-series store. Tagged samples are inserted through any control node and queried by time
+//! range, with the count, sum, minimum, maximum and average of each bucket.
 //!
-//! Three workers keep them, each a process of its own. One is killed in the midst, and comes back. Each sample counts once.
+//! Three worker processes store the samples. One is killed during the inserts and restarted, and every sample
+//! is still counted exactly once.
 //!
 //! ```text
 //! cargo run -p examples --bin time_series
@@ -28,7 +30,7 @@ const WORKERS: [&str; 3] = ["ant", "bee", "cat"];
 const SAMPLES: u64 = 600;
 const HOUR_MS: u64 = 60 * 60 * 1_000;
 
-/// How long the copies may take until they are equal again.
+/// How long to wait for the replicas to get back in sync.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 #[tokio::main]
@@ -37,11 +39,12 @@ async fn main() -> Result<(), Box<dyn Error>> {
     match arguments.as_slice() {
         [] => cluster().await,
         [name, folder, control] => worker(name, Path::new(folder), control.parse()?).await,
-        _ => Err("a worker is given its name, its folder and the address of a control node".into()),
+        _ => Err("usage: time_series [WORKER_NAME DIRECTORY CONTROL_ADDRESS]".into()),
     }
 }
 
-/// A worker that keeps data, and answers for the samples in it. It ends with its standard input, which begins with its credential.
+/// Runs a worker that stores samples and serves queries. Reads the worker credential from the first line of
+/// stdin, and exits when stdin is closed.
 async fn worker(name: &str, folder: &Path, control: SocketAddr) -> Result<(), Box<dyn Error>> {
     let mut credential = String::new();
     std::io::stdin().lock().read_line(&mut credential)?;
@@ -61,7 +64,7 @@ async fn worker(name: &str, folder: &Path, control: SocketAddr) -> Result<(), Bo
     Ok(())
 }
 
-/// A worker as a process, which is killed when this is dropped.
+/// A worker process, which is killed on drop.
 struct Process(Child);
 
 impl Process {
@@ -72,7 +75,7 @@ impl Process {
             .arg(control.local_addr().to_string())
             .stdin(Stdio::piped())
             .spawn()?;
-        let input = child.stdin.as_mut().ok_or("it has no input")?;
+        let input = child.stdin.as_mut().ok_or("the worker's stdin is not piped")?;
         writeln!(input, "{}", secret.worker_credential().expose())?;
         Ok(Self(child))
     }
@@ -80,13 +83,13 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // One that has ended already cannot be killed.
+        // `kill` may fail if the process has already exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// A folder that goes with its owner.
+/// A temporary directory, which is deleted on drop.
 struct Folder(PathBuf);
 
 impl Drop for Folder {
@@ -98,7 +101,8 @@ impl Drop for Folder {
 fn sample(number: u64) -> Sample {
     let machine = format!("press-{}", number % 3);
     let tags = BTreeMap::from([("machine".to_owned(), machine)]);
-    // Every half minute, warmer and warmer. No average of an hour lies between two hundredths, where the order of adding would decide.
+    // One sample every 30 s, with a rising temperature. No hourly average is halfway between two hundredths,
+    // so the printed result does not depend on the order of addition.
     Sample { metric: "heat".to_owned(), tags, time_ms: number * 30_000, value: 20.0 + number as f64 / 50.0 }
 }
 
@@ -107,7 +111,7 @@ fn question(tags: &[(&str, &str)], bucket_ms: u64) -> Question {
     Question { metric: "heat".to_owned(), tags, time_ms: (0, u64::MAX), bucket_ms }
 }
 
-/// Asks until the copies are equal again.
+/// Repeats a query until all replicas are in sync, and returns the result.
 async fn ask(
     set: &RecordSet<TimeSeries>,
     question: &Question,
@@ -120,7 +124,9 @@ async fn ask(
             }
         }
     };
-    Ok(tokio::time::timeout(PATIENCE, equal).await.map_err(|_| "the copies differ for too long")?)
+    Ok(tokio::time::timeout(PATIENCE, equal)
+        .await
+        .map_err(|_| "timed out waiting for the replicas to sync")?)
 }
 
 async fn cluster() -> Result<(), Box<dyn Error>> {
@@ -149,17 +155,17 @@ async fn cluster() -> Result<(), Box<dyn Error>> {
     for number in 0..SAMPLES {
         if number == SAMPLES / 3 {
             workers.remove(1);
-            println!("bee is killed");
+            println!("killed worker bee");
         }
-        // Any control node takes them.
+        // Any control node accepts inserts.
         sets[usize::from(number % 2 == 0)].insert(&sample(number)).await?;
     }
     workers.push(start("bee")?);
-    println!("bee is back");
+    println!("restarted worker bee");
 
     let each = ask(&sets[0], &question(&[], 1)).await?;
     let once = each.values().filter(|one| one.count == 1).count();
-    println!("{SAMPLES} samples inserted, {once} counted once, {} more often", each.len() - once);
+    println!("{SAMPLES} samples inserted, {once} counted once, {} counted more than once", each.len() - once);
     println!("hour  count  min    max    average");
     for (begin_ms, hour) in ask(&sets[1], &question(&[("machine", "press-1")], HOUR_MS)).await? {
         let Summary { count, min, max, .. } = hour;

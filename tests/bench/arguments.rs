@@ -1,4 +1,4 @@
-//! What the program is told.
+//! Command-line arguments of the benchmark.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -6,52 +6,52 @@ use std::path::{Path, PathBuf};
 use crate::Failure;
 use crate::report::{Report, markdown, plot};
 
-/// What is printed where it is not told to measure.
-pub(crate) const USAGE: &str = "\
-cargo xtask bench [--row NAME]… [--rounds N] [--json FILE] [--docs FOLDER] [--check]
-  measures us beside other ways to the same end, in turn, and prints a table
-    --row NAME      only rows whose name begins so; may be given several times
-    --rounds N      how many times each is measured (5)
-    --json FILE     write the rows as JSON too
-    --docs FOLDER   write the table and a plot there too
-    --check         exit with 1 where a bar does not hold
+/// The help text.
+pub(crate) const USAGE: &str =
+    "cargo xtask bench [--row NAME]… [--rounds N] [--json FILE] [--docs DIR] [--check]
+  compares Phalanx with alternatives and prints a table
+    --row NAME      run only rows whose name starts with NAME; repeatable
+    --rounds N      number of rounds per row (default: 5)
+    --json FILE     also write the rows to FILE as JSON
+    --docs DIR      also write the table and a plot to DIR
+    --check         exit with 1 if a row misses its target
 ";
 
-/// How many times each row is measured: with five a median forgives two disturbed rounds.
+/// The default number of rounds. The median of five tolerates two disturbed rounds.
 const ROUNDS: usize = 5;
 
-/// What to do.
+/// The mode that the command line selects.
 #[derive(Debug)]
 pub(crate) enum Task {
-    /// Nothing but to say how it is used.
+    /// Print the help text.
     Help,
-    /// Be one end of a peer.
+    /// Run as a client or server, with the role's name and arguments.
     Role(Vec<String>),
-    /// Measure.
+    /// Run the benchmarks.
     Measure(Arguments),
 }
 
-/// How to measure.
+/// The options of a benchmark run.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Arguments {
-    /// What the names of the rows begin with; all rows where it is empty.
+    /// Name prefixes of the rows to measure. If empty, all rows are measured.
     pub(crate) rows: Vec<String>,
-    /// How many times each is measured.
+    /// The number of rounds per row.
     pub(crate) rounds: usize,
-    /// Whether a bar that does not hold is a failure.
+    /// Whether to exit with an error if a row misses its target.
     pub(crate) check: bool,
     json: Option<PathBuf>,
     docs: Option<PathBuf>,
 }
 
 impl Arguments {
-    /// The same in so many rounds.
+    /// Returns a copy of the options with a different number of rounds.
     pub(crate) fn in_rounds(&self, rounds: usize) -> Self {
         Self { rounds, ..self.clone() }
     }
 
-    /// Reads them. `cargo bench` says `--bench`; without it nothing is measured, whatever else is said, since those who run
-    /// all tests run this program too.
+    /// Parses the command line. Nothing is measured without `--bench`, which `cargo bench` passes, because
+    /// `cargo test --all-targets` also runs this binary.
     pub(crate) fn parse(words: impl IntoIterator<Item = String>) -> Result<Task, Failure> {
         let words: Vec<String> = words.into_iter().collect();
         match words.split_first() {
@@ -71,18 +71,18 @@ impl Arguments {
                 "--docs" => arguments.docs = Some(value()?.into()),
                 "--check" => arguments.check = true,
                 "--help" | "-h" => return Ok(Task::Help),
-                unknown => return Err(format!("{unknown:?} is no argument\n{USAGE}").into()),
+                unknown => return Err(format!("unknown argument {unknown:?}\n{USAGE}").into()),
             }
         }
         Ok(Task::Measure(arguments))
     }
 
-    /// Whether a row of this name is asked for.
+    /// Returns whether the row called `name` is selected.
     pub(crate) fn wants(&self, name: &str) -> bool {
         self.rows.is_empty() || self.rows.iter().any(|row| name.starts_with(row.as_str()))
     }
 
-    /// Writes what was found so far wherever it is wanted.
+    /// Writes the results so far to the `--json` and `--docs` destinations, if given.
     pub(crate) fn write(&self, report: &Report) -> Result<(), Failure> {
         if let Some(path) = &self.json {
             write(path, &serde_json::to_string_pretty(report)?)?;

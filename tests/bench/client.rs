@@ -1,4 +1,4 @@
-//! The end that asks, in a process of its own: takes orders from its input and answers each with what came of it.
+//! The client side of a benchmark: a process that reads orders from stdin and writes each result to stdout.
 
 use std::future::Future;
 use std::io::Write;
@@ -14,23 +14,23 @@ use tokio::time::Instant;
 use crate::Failure;
 use crate::order::{Figures, Order};
 
-/// How many calls of one each millisecond may wait for their answers; what comes on top counts as failed.
+/// The maximum number of calls in flight in [`each_millisecond`]. Further calls count as failed.
 const CALLS_WAITING_MAX: usize = 4_096;
 
-/// Whoever makes one call at a time.
+/// A load generator that makes one call at a time.
 pub(crate) trait Caller: Send + 'static {
-    /// Sends a request and waits for its answer, which is as long.
+    /// Sends a request and waits for its response, which has the same size.
     fn call(&mut self, payload: Bytes) -> impl Future<Output = Result<(), Failure>> + Send;
 }
 
-/// One end of a pair that is measured.
+/// The client of a system under test.
 pub(crate) trait Client: Send + Sync {
     type Caller: Caller;
 
-    /// So many callers, which call at the same time.
+    /// Creates `count` callers that run concurrently.
     fn callers(&self, count: usize) -> impl Future<Output = Result<Vec<Self::Caller>, Failure>> + Send;
 
-    /// Starts a caller where it is best off.
+    /// Spawns a caller's loop on the runtime that suits this client best.
     fn start<F>(&self, lane: F) -> impl Future<Output = Option<F::Output>> + Send
     where
         F: Future<Output: Send + 'static> + Send + 'static,
@@ -39,14 +39,14 @@ pub(crate) trait Client: Send + Sync {
         async move { lane.await.ok() }
     }
 
-    /// What is more than calls.
+    /// Executes any order other than [`Order::Calls`].
     fn more(&self, order: &Order) -> impl Future<Output = Result<Figures, Failure>> + Send {
-        let refusal = format!("this peer does not know {order}");
+        let refusal = format!("this client does not support the order `{order}`");
         async move { Err(refusal.into()) }
     }
 }
 
-/// Who calls nobody: the caller of a client that only does more than that.
+/// The uninhabited caller type of clients that make no calls.
 pub(crate) enum Nobody {}
 
 impl Caller for Nobody {
@@ -55,7 +55,7 @@ impl Caller for Nobody {
     }
 }
 
-/// Takes orders until the input ends.
+/// Executes orders from stdin until it is closed.
 pub(crate) async fn take_orders(client: impl Client) -> Result<(), Failure> {
     let mut lines = BufReader::new(tokio::io::stdin()).lines();
     while let Some(line) = lines.next_line().await? {
@@ -77,21 +77,21 @@ pub(crate) async fn take_orders(client: impl Client) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Says that this process is ready, and what the other end needs to know.
+/// Writes one line to the parent process and flushes it: a greeting or the result of an order.
 pub(crate) fn say(line: &str) -> Result<(), Failure> {
     let mut output = std::io::stdout().lock();
     writeln!(output, "{line}")?;
     Ok(output.flush()?)
 }
 
-/// Waits until whoever has started this process ends, or wants it to.
+/// Waits until stdin is closed, which happens when the parent process exits or drops this one.
 pub(crate) async fn input_ends() -> Result<(), Failure> {
     let mut rest = Vec::new();
     tokio::io::stdin().take(1 << 20).read_to_end(&mut rest).await?;
     Ok(())
 }
 
-/// Each caller makes one call after the other until the time is over.
+/// Runs each caller for `duration`, starting its next call as soon as the previous one returns.
 pub(crate) async fn closed_loop<C: Caller>(
     client: &impl Client,
     callers: Vec<C>,
@@ -136,8 +136,8 @@ async fn lane<C: Caller>(mut caller: C, payload: Bytes, end: Instant) -> (Vec<f6
     (latencies_us, failed)
 }
 
-/// One call each millisecond, whether the others are answered or not. Its latency counts from when it was due, so that
-/// a stall counts for each call that it held up.
+/// Starts one call per millisecond, whether or not earlier calls have returned (an open loop). Latency counts
+/// from the scheduled time, so a stall is charged to every call that it delays.
 pub(crate) async fn each_millisecond<C: Caller + Clone>(
     client: &impl Client,
     caller: C,
@@ -173,7 +173,8 @@ pub(crate) async fn each_millisecond<C: Caller + Clone>(
     Figures::of_latencies(latencies_us, failed, begin.elapsed().as_secs_f64())
 }
 
-/// Says each millisecond that it is over, by a thread: timers of tokio are up to one late, which would be most of what a call takes.
+/// Sends a tick every millisecond from a separate thread. Tokio's timers can be a millisecond late, which
+/// would dominate the measured latency.
 fn metronome(begin: Instant, duration: Duration) -> mpsc::Receiver<Instant> {
     let (ticks, receiver) = mpsc::channel(CALLS_WAITING_MAX);
     std::thread::spawn(move || {

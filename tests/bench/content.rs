@@ -1,41 +1,42 @@
-//! What bulk is made of: bytes that no layer can shorten, from memory, as often as needed, at a pace.
+//! Incompressible in-memory data for bulk transfers, and a rate limiter for sending it.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::{Instant, sleep_until};
 
-/// The bytes of one chunk: what our own transfers cut theirs into.
+/// The size of a chunk, the same as in Phalanx's own transfers.
 pub(crate) const CHUNK_BYTES: usize = 256 << 10;
 
-/// The bytes that are there; what is longer repeats them. More than any cache holds.
+/// The size of the buffer, chosen to exceed CPU caches. Longer transfers repeat its contents.
 const STOCK_BYTES: usize = 64 << 20;
 
-/// A stock of bytes.
+/// A buffer of pseudorandom bytes.
 #[derive(Clone)]
 pub(crate) struct Content(Bytes);
 
 impl Content {
-    /// The same in each process.
+    /// Generates the buffer, which is identical in every process.
     pub(crate) fn new() -> Self {
         let mut random = 20_260_101_u64;
         let mut bytes = Vec::with_capacity(STOCK_BYTES);
         while bytes.len() < STOCK_BYTES {
-            // A linear congruential generator (Knuth, MMIX): its upper half is random enough for whoever compresses.
+            // A linear congruential generator (Knuth, MMIX). Its upper 32 bits are random enough to defeat
+            // compression.
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             bytes.extend_from_slice(&(random >> 32).to_le_bytes()[..4]);
         }
         Self(bytes.into())
     }
 
-    /// The chunks of so many bytes, without copying any.
+    /// Returns chunks that total `bytes` bytes, without copying.
     pub(crate) fn chunks(&self, bytes: u64) -> impl Iterator<Item = Bytes> + Send + use<> {
         let stock = self.0.clone();
         let mut sent = 0_u64;
         std::iter::from_fn(move || {
             let left =
                 usize::try_from(bytes.checked_sub(sent).filter(|left| *left > 0)?).unwrap_or(usize::MAX);
-            // What is left after the remainder fits a usize, as it is below the length of the stock.
+            // The remainder is less than the buffer's length, so it fits in a `usize`.
             let at = usize::try_from(sent % STOCK_BYTES as u64).unwrap_or(0);
             let length = left.min(CHUNK_BYTES).min(STOCK_BYTES - at);
             sent += length as u64;
@@ -44,7 +45,7 @@ impl Content {
     }
 }
 
-/// Lets bytes go at a pace, and no faster.
+/// A rate limiter for a byte stream.
 pub(crate) struct Pace {
     begin: Instant,
     bytes_per_second: f64,
@@ -52,12 +53,12 @@ pub(crate) struct Pace {
 }
 
 impl Pace {
-    /// From now on.
+    /// Creates a limiter whose schedule starts now.
     pub(crate) fn new(bytes_per_second: u64) -> Self {
         Self { begin: Instant::now(), bytes_per_second: bytes_per_second as f64, sent: 0.0 }
     }
 
-    /// Waits until so many more bytes may go.
+    /// Waits until the next `bytes` bytes may be sent.
     pub(crate) async fn wait(&mut self, bytes: usize) {
         let due = self.begin + Duration::from_secs_f64(self.sent / self.bytes_per_second);
         self.sent += bytes as f64;

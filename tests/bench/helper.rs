@@ -1,4 +1,5 @@
-//! A process that is measured: it says a line when it is ready, answers each order with one, and ends with its input.
+//! Child processes under test. A child prints one line when it is ready, responds to each order with one
+//! line, and exits when its stdin is closed.
 
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Write};
@@ -12,30 +13,30 @@ use tokio::time::Instant;
 use crate::Failure;
 use crate::order::{Figures, Order};
 
-/// How long a process may take to be ready: Erlang starts, nodes find each other.
+/// How long a child may take to become ready. This covers starting Erlang and forming a cluster.
 const READY_MAX: Duration = Duration::from_secs(60);
 
-/// How long one order may take: the longest one starts forty thousand workers.
+/// How long one order may take. The slowest order starts 40,000 workers.
 const ANSWER_MAX: Duration = Duration::from_secs(900);
 
-/// How long a server of somebody else's may take to listen.
+/// How long a third-party server may take to start listening.
 const LISTEN_MAX: Duration = Duration::from_secs(20);
 
-/// How many lines wait to be read. One is the rule.
+/// The number of output lines to buffer. Normally at most one is pending.
 const LINES_WAITING_MAX: usize = 16;
 
-/// A process of ours, or one that talks alike.
+/// A child process that speaks the benchmark's line protocol.
 pub(crate) struct Helper {
     child: Child,
-    /// Open for as long as the process shall live.
+    /// The child's stdin. Closing it makes the child exit.
     input: ChildStdin,
     lines: Receiver<String>,
-    /// What it has said when it was ready.
+    /// The line that the child printed when it became ready.
     pub(crate) greeting: String,
 }
 
 impl Helper {
-    /// This program in another role; `arguments` are told to it.
+    /// Starts this executable in the given role, with `arguments`.
     pub(crate) fn role(role: &str, arguments: &[&str]) -> Result<Self, Failure> {
         let mut command = Command::new(std::env::current_exe()?);
         command.args(["--role", role]).args(arguments);
@@ -48,11 +49,11 @@ impl Helper {
         let role = command.get_args().nth(1).map(OsStr::to_string_lossy).unwrap_or_default().into_owned();
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
         let (Some(input), Some(output)) = (child.stdin.take(), child.stdout.take()) else {
-            return Err(format!("{name} has no input or no output").into());
+            return Err(format!("{name} has no piped stdin or stdout").into());
         };
         let (sender, lines) = sync_channel(LINES_WAITING_MAX);
         std::thread::spawn(move || {
-            // It ends with the output of the process, or when nobody listens any more.
+            // The thread ends when the child closes its stdout or the receiver is dropped.
             let _ =
                 BufReader::new(output).lines().map_while(Result::ok).try_for_each(|line| sender.send(line));
         });
@@ -62,7 +63,8 @@ impl Helper {
         Ok(helper)
     }
 
-    /// Gives an order, and waits for what came of it. Calls that fail are an error: who answers with errors is fast.
+    /// Sends an order and waits for its result. Any failed call is an error, because fast failures would
+    /// inflate the results.
     pub(crate) fn ask(&mut self, order: &Order) -> Result<Figures, Failure> {
         self.tell(order)?;
         let figures = self.answer()?;
@@ -73,31 +75,31 @@ impl Helper {
         Ok(figures)
     }
 
-    /// Gives an order without waiting for what comes of it.
+    /// Sends an order without waiting for its result.
     pub(crate) fn tell(&mut self, order: &Order) -> Result<(), Failure> {
         Ok(writeln!(self.input, "{order}")?)
     }
 
-    /// What has come of an order that was told.
+    /// Waits for the result of an order sent with [`Self::send`].
     pub(crate) fn answer(&self) -> Result<Figures, Failure> {
         self.line(ANSWER_MAX)?.parse()
     }
 
     fn line(&self, longest: Duration) -> Result<String, Failure> {
-        self.lines.recv_timeout(longest).map_err(|_| "it has ended, or takes too long".into())
+        self.lines.recv_timeout(longest).map_err(|_| "the process exited or timed out".into())
     }
 
-    /// How much memory is its own, in bytes: what it shares with a file is not.
+    /// Returns the process's anonymous resident memory, in bytes.
     pub(crate) fn memory_bytes(&self) -> f64 {
         memory_bytes(self.child.id())
     }
 
-    /// How much time on a core it has had so far, in microseconds.
+    /// Returns the process's CPU time so far, in microseconds.
     pub(crate) fn cpu_us(&self) -> f64 {
         cpu_us(self.child.id())
     }
 
-    /// How much time on a core those of its children have had that have ended, with their own, in microseconds.
+    /// Returns the CPU time of the process's exited descendants, in microseconds.
     pub(crate) fn children_cpu_us(&self) -> f64 {
         children_cpu_us(self.child.id()).unwrap_or_default()
     }
@@ -105,14 +107,14 @@ impl Helper {
 
 impl Drop for Helper {
     fn drop(&mut self) {
-        // One that has ended already cannot be killed, and needs not.
+        // `kill` may fail if the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// How much time on a core a process has had so far, in microseconds. Its clock tells them; `/proc` has hundredths of a second, in which a
-/// broker passes hundreds of messages on.
+/// Returns a process's CPU time so far, in microseconds. Uses the process's CPU clock, because `/proc` has a
+/// resolution of 10 ms, in which a broker forwards hundreds of messages.
 #[cfg(target_os = "linux")]
 fn cpu_us(process: u32) -> f64 {
     use nix::{time::ClockId, unistd::Pid};
@@ -126,60 +128,61 @@ fn cpu_us(_: u32) -> f64 {
     0.0
 }
 
-/// What the system counts of a process's children once they have ended, in hundredths of a second.
+/// Returns the CPU time of a process's exited children in microseconds, with a resolution of 10 ms.
 fn children_cpu_us(process: u32) -> Option<f64> {
     let text = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
-    // The name of the program, in brackets, may have spaces.
+    // The command name, in parentheses, may contain spaces.
     let mut fields = text.rsplit_once(')')?.1.split_whitespace().skip(13);
     let mut hundredths = || fields.next()?.parse::<f64>().ok();
     Some((hundredths()? + hundredths()?) * 1e4)
 }
 
-/// How much memory is a process's own, in bytes: what it shares with a file is not.
+/// Returns a process's anonymous resident memory (`RssAnon`) in bytes. File-backed pages are excluded.
 pub(crate) fn memory_bytes(process: u32) -> f64 {
     let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap_or_default();
     line.split_whitespace().next().and_then(|kib| kib.parse::<f64>().ok()).unwrap_or_default() * 1024.0
 }
 
-/// A port of this machine that was free a moment ago: where another program takes it meanwhile, the row says so.
+/// Returns a loopback address whose port was free a moment ago. If another process takes it first, the row
+/// reports an error.
 pub(crate) fn free_address() -> Result<SocketAddr, Failure> {
     Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?)
 }
 
-/// A server of somebody else's, which says nothing that we read.
+/// A third-party server process whose output is discarded.
 pub(crate) struct Silent(Child);
 
 impl Silent {
-    /// Starts it.
+    /// Starts the server without waiting for it.
     pub(crate) fn start(command: &mut Command) -> Result<Self, Failure> {
         let silent = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         Ok(Self(silent.spawn()?))
     }
 
-    /// Starts it, and waits until it listens there.
+    /// Starts the server and waits until it listens on `address`.
     pub(crate) fn start_listening(command: &mut Command, address: SocketAddr) -> Result<Self, Failure> {
         let mut silent = Self::start(command)?;
         let name = command.get_program().to_string_lossy();
         let deadline = Instant::now() + LISTEN_MAX;
         while TcpStream::connect(address).is_err() {
             if let Some(status) = silent.0.try_wait()? {
-                return Err(format!("{name} has ended: {status}").into());
+                return Err(format!("{name} exited before listening: {status}").into());
             }
             if Instant::now() >= deadline {
-                return Err(format!("{name} does not listen").into());
+                return Err(format!("timed out waiting for {name} to listen").into());
             }
             std::thread::sleep(Duration::from_millis(20));
         }
         Ok(silent)
     }
 
-    /// How much memory is its own, in bytes.
+    /// Returns the server's anonymous resident memory, in bytes.
     pub(crate) fn memory_bytes(&self) -> f64 {
         memory_bytes(self.0.id())
     }
 
-    /// How much time on a core it has had so far, in microseconds.
+    /// Returns the server's CPU time so far, in microseconds.
     pub(crate) fn cpu_us(&self) -> f64 {
         cpu_us(self.0.id())
     }

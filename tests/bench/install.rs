@@ -1,11 +1,11 @@
-//! The peers that are programs of others: Debian's packages, installed where this may be done, and what cargo builds.
+//! Installs the third-party baseline programs, from Debian packages or with cargo.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use crate::Failure;
 
-/// The programs, and the packages that bring them.
+/// The required programs and the Debian packages that provide them.
 const PROGRAMS: &[(&str, &str)] = &[
     ("nats-server", "nats-server"),
     ("erl", "erlang-base"),
@@ -15,18 +15,19 @@ const PROGRAMS: &[(&str, &str)] = &[
     ("etcd", "etcd-server"),
 ];
 
-/// Where cargo installs programs: in the folder of what is built.
+/// The directory below `target` in which cargo installs programs.
 const BUILT: &str = env!("CARGO_TARGET_TMPDIR");
 
-/// Where programs are that are not in everybody's path.
+/// The directories to search for programs, including some that are not in every user's `PATH`.
 const FOLDERS: &[&str] = &["/usr/local/bin", "/usr/bin", "/usr/local/sbin", "/usr/sbin", "/bin", "/sbin"];
 
-/// Where a program is.
+/// Returns the path of an installed program.
 pub(crate) fn program(name: &str) -> Option<PathBuf> {
     FOLDERS.iter().map(|folder| Path::new(folder).join(name)).find(|path| path.exists())
 }
 
-/// Installs what is missing, where this is root on a machine with apt. What is missing after that is a row's to say.
+/// Installs missing programs if the process runs as root and apt is available. Rows whose program is still
+/// missing report an error.
 pub(crate) fn install() {
     let packages: Vec<&str> =
         PROGRAMS.iter().filter(|(name, _)| program(name).is_none()).map(|(_, package)| *package).collect();
@@ -35,28 +36,31 @@ pub(crate) fn install() {
     if packages.is_empty() || !is_root || program("apt-get").is_none() {
         return;
     }
-    eprintln!("bench: installs {}", packages.join(" "));
+    eprintln!("bench: installing {}", packages.join(" "));
     let apt = |arguments: &[&str]| {
         let mut apt = Command::new("apt-get");
         apt.args(arguments).args(["--yes", "--quiet", "--no-install-recommends"]);
-        // The bench starts its servers itself.
+        // Do not let the packages start their services. The benchmark starts its own servers.
         apt.env("DEBIAN_FRONTEND", "noninteractive").env("RUNLEVEL", "1");
         apt.stdin(Stdio::null()).stdout(Stdio::null()).status().is_ok_and(|status| status.success())
     };
-    // Lists of packages may be old or absent: they are fetched only where that is so.
+    // Update the package lists only if the first attempt fails, since they may be stale or missing.
     let arguments = [&["install"], &packages[..]].concat();
     let installed = apt(&arguments) || (apt(&["update"]) && apt(&arguments));
-    eprintln!("bench: {}", if installed { "installed" } else { "not installed: their rows will say so" });
+    eprintln!(
+        "bench: {}",
+        if installed { "installed" } else { "installation failed; the affected rows will report an error" }
+    );
 }
 
-/// A program of crates.io, which cargo builds the first time: of this version, without its default features.
+/// Returns the path of a program from crates.io. On first use, builds that version without default features.
 pub(crate) fn built(name: &str, version: &str) -> Result<PathBuf, Failure> {
     let root = Path::new(BUILT).join(format!("{name}-{version}"));
     let program = root.join("bin").join(name);
     if program.exists() {
         return Ok(program);
     }
-    eprintln!("bench: builds {name} {version}, which takes minutes");
+    eprintln!("bench: building {name} {version}; this takes a few minutes");
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     cargo.args(["install", name, "--version", version, "--no-default-features", "--quiet", "--root"]);
     let output = cargo.arg(&root).stdin(Stdio::null()).output()?;
@@ -64,6 +68,7 @@ pub(crate) fn built(name: &str, version: &str) -> Result<PathBuf, Failure> {
         return Ok(program);
     }
     let errors = String::from_utf8_lossy(&output.stderr).into_owned();
-    let error = errors.lines().find(|line| line.starts_with("error")).unwrap_or("cargo does not say why");
-    Err(format!("{name} {version} is not installed: {error}").into())
+    let error =
+        errors.lines().find(|line| line.starts_with("error")).unwrap_or("cargo printed no error message");
+    Err(format!("cannot install {name} {version}: {error}").into())
 }

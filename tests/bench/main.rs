@@ -1,8 +1,9 @@
-//! `cargo xtask bench`: what we cost beside what people would take otherwise, on this machine, in one run.
+//! `cargo xtask bench`: compares Phalanx with common alternatives, on one machine and in one run.
 //!
-//! Each end of each peer is a process of its own, of this same program where it is in Rust, on a runtime of the same kind
-//! with as many threads. The run gives orders to the end that asks, in turn to ours and to the peer's, so that whatever else
-//! the machine does meets both. Values of two machines, or of two hours of one, say nothing; their ratios do.
+//! Every client and server is a separate process. Those written in Rust are this executable in another role,
+//! with the same kind of runtime and the same number of threads. The main process sends orders to the Phalanx
+//! client and the baseline (*peer*) client alternately, so that background load affects both. Only ratios are
+//! comparable between machines or runs; absolute values are not.
 
 mod arguments;
 mod client;
@@ -21,15 +22,15 @@ use arguments::{Arguments, Task, USAGE};
 use report::{Report, Row};
 use stolen::Cores;
 
-/// The allocator of the program `phalanx`, here for all that are in Rust.
+/// The allocator of the `phalanx` binary, used here for all Rust baselines as well.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Whatever goes wrong: told to people, as a note of its row.
+/// Any benchmark error. Its message is shown as a note on the affected row.
 pub(crate) type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 fn main() -> ExitCode {
-    // A worker of the bench runs programs, each below another process of this one.
+    // Benchmark workers re-execute this binary as the supervisor of each program that they run.
     #[cfg(target_os = "linux")]
     phalanx_drivers::process::supervise_if_asked();
     let outcome = match Arguments::parse(std::env::args().skip(1)) {
@@ -47,7 +48,7 @@ fn main() -> ExitCode {
     })
 }
 
-/// Becomes one end of a peer, on a runtime as anybody would have it.
+/// Runs this process as a client or server, on tokio's default multi-threaded runtime.
 fn become_role(arguments: &[String]) -> Result<ExitCode, Failure> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(peers::become_role(arguments))?;
@@ -70,7 +71,7 @@ fn measure(arguments: &Arguments) -> Result<ExitCode, Failure> {
             eprintln!("bench: {row}");
             report.rows.push(row);
         }
-        // After each group, so that a run that is ended has left what it found.
+        // Write after each group, so that an interrupted run keeps its results.
         arguments.write(&report)?;
     }
     print!("{}", report::markdown(&report.rows));

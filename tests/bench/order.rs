@@ -1,143 +1,144 @@
-//! What the run asks of the processes that it measures, and what they answer: lines of words, which Erlang reads too.
+//! The protocol between the benchmark and its child processes. Orders and results are lines of
+//! space-separated fields, which the Erlang baseline also parses.
 
 use std::fmt;
 use std::str::FromStr;
 
 use crate::Failure;
 
-/// What a client is asked to do.
+/// A workload that the benchmark asks a child process to run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Order {
-    /// So many at one time make one call after the other.
+    /// Concurrent callers each make calls in a closed loop.
     Calls {
-        /// How many.
+        /// The number of concurrent callers.
         concurrency: usize,
-        /// The size of a request, and of its answer.
+        /// The size of each request and response.
         bytes: usize,
-        /// For how long.
+        /// How long to make calls.
         duration_ms: u64,
     },
-    /// As calls; each of them starts a task, waits for its last event and stops it.
+    /// Concurrent callers each repeat a cycle: start a task, wait for its last event and stop it.
     Cycles {
-        /// How many at one time.
+        /// The number of concurrent callers.
         concurrency: usize,
-        /// How many events each task tells.
+        /// The number of events that each task emits.
         events: u64,
-        /// For how long.
+        /// How long to run cycles.
         duration_ms: u64,
     },
-    /// The worker runs so many programs, one after the other.
+    /// The worker runs programs one after another.
     Starts {
-        /// How many.
+        /// The number of programs to run.
         count: usize,
     },
-    /// Bytes from memory to memory, as fast as they go.
+    /// Transfers data from memory to memory at full speed.
     Bulk {
-        /// How many.
+        /// The size of the transfer.
         bytes: u64,
     },
-    /// A call each millisecond, beside bytes to the same place.
+    /// Makes one call per millisecond during a bulk transfer to the same server.
     Beside {
-        /// How many bytes.
+        /// The size of the transfer.
         bytes: u64,
-        /// How fast they go at most.
+        /// The rate limit of the transfer.
         bytes_per_second: u64,
-        /// For how long.
+        /// How long to make calls.
         duration_ms: u64,
     },
-    /// A call each millisecond, to one worker after the other.
+    /// Makes one call per millisecond, cycling through the workers.
     Sweep {
-        /// How many there are.
+        /// The number of workers to cycle through.
         workers: usize,
-        /// For how long.
+        /// How long to make calls.
         duration_ms: u64,
     },
-    /// A browser loads the first page of all nodes, a second and more apart.
+    /// Loads the first page of the dashboard's node list repeatedly, at intervals of just over a second.
     Pages {
-        /// For how long.
+        /// How long to keep loading the page.
         duration_ms: u64,
     },
-    /// A browser looks at that page.
+    /// Watches the first page of the dashboard's node list for changes.
     Look {
-        /// For how long.
+        /// How long to watch the page.
         duration_ms: u64,
     },
-    /// So many workers start, numbered from there on, and are ready.
+    /// Starts workers and waits until they are ready.
     Attach {
-        /// How many.
+        /// The number of workers to start.
         count: usize,
-        /// The first one's number.
+        /// The number in the first worker's name.
         from: usize,
     },
-    /// All workers have an owner, and it is not this one.
+    /// Waits until every worker has an owner other than `lost`.
     Rehome {
-        /// Who it was.
+        /// The name of the control node that was killed.
         lost: String,
     },
-    /// So many of the workers have this owner.
+    /// Waits until a control node owns `count` workers.
     Taken {
-        /// How many.
+        /// The number of workers to wait for.
         count: usize,
-        /// Who it is.
+        /// The name of the control node.
         by: String,
     },
-    /// All members of a cluster, alone so far, are told of one of them, and meet.
+    /// Makes all members join the first one, and waits until they all see each other.
     Meet,
-    /// One member ends without a word, and all others notice.
+    /// Kills one member and waits until all others declare it dead.
     LoseOne,
-    /// The network is watched; nobody is asked to do anything.
+    /// Measures network traffic while the members are idle.
     Rest {
-        /// For how long.
+        /// How long to measure.
         duration_ms: u64,
     },
-    /// How much memory is the members'.
+    /// Reports the total memory use of the members.
     Memory,
-    /// Publishers send to subscribers, as fast as messages arrive or at a pace.
+    /// MQTT publishers send messages to subscribers, at full speed or at a fixed rate.
     Messages {
-        /// How many messages a publisher writes at one time.
+        /// The number of messages that a publisher sends in one write.
         batch: u32,
-        /// How many such batches it has under way at most.
+        /// The maximum number of batches in flight per publisher.
         batches: u32,
-        /// How many batches all of them send in a second; 0 is as fast as it goes.
+        /// The number of batches per second across all publishers, or 0 for no limit.
         per_second: u32,
-        /// For how long.
+        /// How long to publish.
         duration_ms: u64,
     },
-    /// Everything below a folder, as one transfer.
+    /// Sends a directory as one transfer.
     PutFolder {
-        /// The folder.
+        /// The source directory.
         from: String,
-        /// Where it goes, below the worker's root.
+        /// The destination, relative to the worker's root.
         to: String,
     },
-    /// Each file of a folder by itself, one after the other.
+    /// Sends each file of a directory as a separate transfer, one at a time.
     PutEach {
-        /// The folder.
+        /// The source directory.
         from: String,
-        /// Where they go, below the worker's root.
+        /// The destination directory, relative to the worker's root.
         to: String,
     },
-    /// Each file of a folder as an object with copies.
+    /// Stores each file of a directory as a replicated object.
     PutObjects {
-        /// The folder.
+        /// The source directory.
         from: String,
-        /// What the names of the objects begin with.
+        /// The prefix of the object names.
         to: String,
     },
-    /// So many at one time add one record after the other.
+    /// Concurrent writers each append records in a closed loop.
     Records {
-        /// How many.
+        /// The number of concurrent writers.
         concurrency: usize,
         /// The size of a record.
         bytes: usize,
-        /// For how long.
+        /// How long to append records.
         duration_ms: u64,
     },
-    /// A folder to several workers.
+    /// Sends a directory to several workers.
     FanOut {
-        /// The folder.
+        /// The source directory.
         from: String,
-        /// Where it goes, below the root of each worker.
+        /// The destination, relative to each worker's root.
         to: String,
     },
 }
@@ -230,34 +231,34 @@ impl FromStr for Order {
                 duration_ms: duration_ms.parse()?,
             },
             ["fan-out", from, to] => Self::FanOut { from: (*from).to_owned(), to: (*to).to_owned() },
-            _ => return Err(format!("{line:?} is no order").into()),
+            _ => return Err(format!("invalid order {line:?}").into()),
         })
     }
 }
 
-/// What came of it. What an order has nothing to do with stays zero.
+/// The measurements from one order. Fields that do not apply to the order are zero.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub(crate) struct Figures {
-    /// How many calls were answered, files sent, or messages arrived.
+    /// The number of successful calls, sent files or delivered messages.
     pub(crate) calls: f64,
-    /// How many failed.
+    /// The number of failed calls.
     pub(crate) failed: f64,
-    /// How many bytes arrived, or how many of memory there are.
+    /// The number of bytes transferred, or the memory use in bytes.
     pub(crate) bytes: f64,
-    /// How long all of it took.
+    /// The total elapsed time.
     pub(crate) seconds: f64,
-    /// How long the call in the middle took.
+    /// The median latency.
     pub(crate) p50_us: f64,
-    /// How long the slowest hundredth took at least.
+    /// The 99th-percentile latency.
     pub(crate) p99_us: f64,
-    /// How long the slowest took.
+    /// The maximum latency.
     pub(crate) max_us: f64,
-    /// The time on a core that all processes of the pair have had meanwhile. The run adds it.
+    /// The CPU time that client and server used during the order. The parent process fills this in.
     pub(crate) cpu_us: f64,
 }
 
 impl Figures {
-    /// Of these latencies.
+    /// Computes the call count and latency percentiles from the latencies of the successful calls.
     pub(crate) fn of_latencies(mut latencies_us: Vec<f64>, failed: u64, seconds: f64) -> Self {
         latencies_us.sort_by(f64::total_cmp);
         let at = |part: usize| latencies_us.get(latencies_us.len() * part / 100).copied().unwrap_or(0.0);
@@ -272,17 +273,17 @@ impl Figures {
         }
     }
 
-    /// Calls in a second.
+    /// Returns the throughput in calls per second.
     pub(crate) fn rate(&self) -> f64 {
         self.calls / self.seconds
     }
 
-    /// Mebibytes in a second.
+    /// Returns the throughput in MiB per second.
     pub(crate) fn mebibytes_per_second(&self) -> f64 {
         self.bytes / self.seconds / f64::from(1 << 20)
     }
 
-    /// Microseconds on a core for one call.
+    /// Returns the CPU time per call, in microseconds.
     pub(crate) fn cpu_us_per_call(&self) -> f64 {
         self.cpu_us / self.calls
     }
@@ -318,8 +319,9 @@ impl FromStr for Figures {
         }
         let mut figures = Self::default();
         for word in line.split_whitespace() {
-            let (name, value) = word.split_once('=').ok_or_else(|| format!("{line:?} is no answer"))?;
-            let field = figures.field(name).ok_or_else(|| format!("{name:?} is no figure"))?;
+            let (name, value) =
+                word.split_once('=').ok_or_else(|| format!("invalid result line {line:?}"))?;
+            let field = figures.field(name).ok_or_else(|| format!("unknown result field {name:?}"))?;
             *field = value.parse()?;
         }
         Ok(figures)

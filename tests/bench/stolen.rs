@@ -1,25 +1,26 @@
-//! How much time the host of this machine has kept back while something was measured. Where a machine is a virtual one, its
-//! neighbours slow it down, and what waits for several wake-ups most of all.
+//! Steal time: the CPU time that the hypervisor withheld during a measurement. Other virtual machines on the
+//! host slow the benchmark down, especially operations that need several wakeups.
 
-/// From which share on a row says so.
+/// The share of steal time from which a row gets a note.
 const STOLEN_MIN_PERCENT: f64 = 3.0;
 
-/// What the kernel has counted for all cores since it has started, in ticks.
+/// The kernel's CPU time counters since boot, summed over all cores, in ticks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Cores {
-    /// On which something ran here.
+    /// Ticks spent running code on this machine.
     busy: u64,
-    /// On which something would have run, had the host let it.
+    /// Ticks in which code was runnable but the hypervisor did not schedule the core.
     stolen: u64,
 }
 
 impl Cores {
-    /// As it is now; `None` where the system does not say.
+    /// Reads the current counters, or returns `None` if `/proc/stat` is unavailable.
     pub(crate) fn now() -> Option<Self> {
         Self::parse(&std::fs::read_to_string("/proc/stat").ok()?)
     }
 
-    /// The first line has: user, nice, system, idle, waiting for disks, interrupts, soft interrupts, stolen.
+    /// Parses the first line of `/proc/stat`, whose fields are user, nice, system, idle, iowait, irq, softirq
+    /// and steal.
     pub(crate) fn parse(stat: &str) -> Option<Self> {
         let line = stat.lines().next()?.strip_prefix("cpu ")?;
         let ticks: Vec<u64> = line.split_whitespace().map_while(|ticks| ticks.parse().ok()).collect();
@@ -29,11 +30,11 @@ impl Cores {
         Some(Self { busy: user + nice + system + interrupts + soft_interrupts, stolen })
     }
 
-    /// What is to be said of a row that was measured since then, if anything.
+    /// Returns a note if the steal time since `before` is significant.
     pub(crate) fn note_since(self, before: Self) -> Option<String> {
         let (busy, stolen) = (self.busy.checked_sub(before.busy)?, self.stolen.checked_sub(before.stolen)?);
         let percent = 100.0 * stolen as f64 / (busy + stolen).max(1) as f64;
         (percent >= STOLEN_MIN_PERCENT)
-            .then(|| format!("the host kept back {percent:.0} % of the time that was wanted"))
+            .then(|| format!("steal time was {percent:.0} % of the requested CPU time"))
     }
 }

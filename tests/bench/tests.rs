@@ -1,6 +1,6 @@
-//! The report of the bench: medians, bars, its three forms, and what it says of the machine.
+//! Tests of the benchmark report: medians, targets, output formats and the steal time note.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod report;
 mod stolen;
@@ -31,7 +31,7 @@ fn the_median_is_in_the_middle_in_any_order() {
 #[test]
 fn ratios_are_taken_round_by_round() {
     let row = &rows()[0];
-    // The ratio of the medians would be 2.6: what slows both ends of one round must not count.
+    // The ratio of the medians would be 2.6. Per-round ratios cancel a slowdown that affects both systems.
     assert_eq!((row.ours, row.peer_value, row.ratio), (Some(260.0), Some(100.0), Some(2.0)));
     assert_eq!((row.ratios, row.rounds, row.holds), (Some((1.0, 3.0)), 3, true));
 }
@@ -59,7 +59,7 @@ fn a_peer_that_did_nothing_proves_nothing() {
     let row = Row::compared("calls", "tcp", Unit::CallsPerSecond, Bar::RatioMin(0.5), &[(10.0, 0.0)]);
     assert_eq!((row.ratio, row.holds), (None, false));
     let never = Row::compared("calls", "tcp", Unit::CallsPerSecond, Bar::Reported, &[]);
-    assert!(!never.holds, "what was not measured does not hold, also where nothing is promised");
+    assert!(!never.holds, "a row without measurements should fail even if it has no target");
 }
 
 #[test]
@@ -114,7 +114,7 @@ fn the_report_as_lines() {
 fn the_picture_has_the_rows_that_have_a_ratio() {
     let picture = plot(&rows());
     assert_eq!(picture.matches("calls_").count(), 3, "{picture}");
-    assert_eq!(picture.matches("<title>bar").count(), 2, "what is only reported has no bar");
+    assert_eq!(picture.matches("<title>bar").count(), 2, "a row without a target should have no target line");
     assert!(!picture.contains("NaN") && !picture.contains("inf"), "{picture}");
 }
 
@@ -153,14 +153,14 @@ fn what_the_host_keeps_back_is_told_where_it_is_much() {
     assert_eq!(cores(199, 6).note_since(before), None);
     let note = cores(175, 30).note_since(before).unwrap();
     assert!(note.contains("25 %"), "{note}");
-    assert_eq!(before.note_since(cores(175, 30)), None, "a clock that has gone back says nothing");
+    assert_eq!(before.note_since(cores(175, 30)), None, "counters that went backwards should give no note");
     for other in ["", "cpu 1 2 3", "intr 5"] {
         assert_eq!(Cores::parse(other), None, "{other}");
     }
     assert_eq!(Cores::now().is_some(), cfg!(target_os = "linux"));
 }
 
-/// One round of three is disturbed, and takes four times as long.
+/// Every third round is disturbed and takes four times as long.
 #[test]
 fn rows_are_measured_in_more_rounds_where_one_has_some_on_both_sides_of_its_bar() {
     let measure = |rounds: usize| {
@@ -179,5 +179,5 @@ fn rows_are_measured_in_more_rounds_where_one_has_some_on_both_sides_of_its_bar(
         found.iter().map(|row| row.rounds).collect::<Vec<_>>()
     };
     assert_eq!(rounds(&["in doubt", "held"]), [7; 4]);
-    assert_eq!(rounds(&["held", "missed", "told"]), [3; 4], "the one in doubt is not asked for");
+    assert_eq!(rounds(&["held", "missed", "told"]), [3; 4], "the undecided row is not selected");
 }

@@ -1,4 +1,4 @@
-//! The units of systemd, started by the real one with a machine.
+//! Starts the shipped units under a real systemd.
 
 use std::fs;
 
@@ -7,7 +7,7 @@ use tests::until;
 use crate::files::deploy;
 use crate::machine::{Machine, Parts};
 
-/// A worker that looks for control nodes where none is.
+/// The configuration of a worker that looks for a control node on loopback.
 const WORKER: &str = "cluster = \"media\"\nrole = \"worker\"\ndiscover = [\"phalanx://127.0.0.1:7000\"]\n";
 
 #[tokio::test]
@@ -23,7 +23,7 @@ async fn a_machine_starts_while_the_control_nodes_are_away() {
     assert!(status.contains("looking for a control node"), "{status:?}");
 }
 
-/// Runs a program at a worker, by the control node of its machine, and says what it has written.
+/// Runs a program on a worker through the machine's control node. Returns its output, or `None` if it fails.
 async fn exec(machine: &Machine, worker: &str, program: &[&str]) -> Option<String> {
     let ask = ["/run/machine/phalanx", "--", "--socket", "/run/phalanx/control/control.sock"];
     let [phalanx, end, socket, path] = ask;
@@ -31,7 +31,8 @@ async fn exec(machine: &Machine, worker: &str, program: &[&str]) -> Option<Strin
     machine.run(&command)
 }
 
-/// The sandbox of the unit is for the agent alone. One that holds for Node holds for all that compile while they run.
+/// The unit's sandbox is designed for the agent alone and blocks JIT compilers. Node.js stands for all of
+/// them here.
 #[tokio::test]
 async fn programs_that_compile_while_they_run_need_the_drop_in() {
     let parts = Parts::new();
@@ -49,8 +50,11 @@ async fn programs_that_compile_while_they_run_need_the_drop_in() {
     let name = name.split('.').next().unwrap();
     let [open, closed] = ["open", "closed"].map(|worker| format!("{name}-{worker}"));
     let script = ["node", "-p", "'it is ' + 6 * 7"];
-    until("Node runs", async || exec(&machine, &open, &script).await.as_deref() == Some("it is 42")).await;
+    until("Node.js runs on the worker with the drop-in", async || {
+        exec(&machine, &open, &script).await.as_deref() == Some("it is 42")
+    })
+    .await;
     let is_hosted = async || machine.property("phalanx-worker@closed", "StatusText").contains("hosted by");
-    until("the other worker is there", is_hosted).await;
-    assert_eq!(exec(&machine, &closed, &script).await, None, "or the drop-in is not needed");
+    until("the worker without the drop-in has an owner", is_hosted).await;
+    assert_eq!(exec(&machine, &closed, &script).await, None, "Node.js should fail without the drop-in");
 }

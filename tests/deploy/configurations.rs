@@ -1,4 +1,5 @@
-//! The configurations of agents, by themselves and inside of Kubernetes' ConfigMaps: checked by the program itself.
+//! Validates the shipped agent configurations, including those in Kubernetes ConfigMaps, with
+//! `phalanx config check`.
 
 use std::fs;
 use std::path::Path;
@@ -9,7 +10,7 @@ use tests::program;
 use crate::files::{deploy, files};
 use crate::manifests::documents;
 
-/// Lets the program check a configuration, with a secret of the kind that its role has.
+/// Runs `phalanx config check` on a configuration, with a freshly generated secret.
 fn check(configuration: &Path) -> Output {
     let secret = Command::new(program()).args(["secret", "generate"]).output().unwrap();
     let secret = String::from_utf8(secret.stdout).unwrap();
@@ -25,7 +26,7 @@ fn is_good(name: &str, configuration: &Path) {
     assert!(said.contains("is valid"), "{name}: {said}");
 }
 
-/// The folders that a configuration lets others use: an agent does not start without them.
+/// The directories that the configurations give drivers access to. An agent does not start unless they exist.
 const FOLDERS: [&str; 3] = ["/var/log/media", "/srv/models", "/srv/work"];
 
 #[test]
@@ -44,7 +45,7 @@ fn every_configuration_is_good() {
     }
 }
 
-/// As scripts do that install them, and put below what is of one machine.
+/// Install scripts append machine-specific settings to the shipped files.
 #[test]
 fn the_configurations_of_nodes_can_be_added_to() {
     let folder = tempfile::tempdir().unwrap();
@@ -72,7 +73,7 @@ fn every_configuration_in_a_config_map_is_good() {
             checked += 1;
         }
     }
-    assert_eq!(checked, 2, "one for control nodes and one for workers");
+    assert_eq!(checked, 2, "expected one configuration for control nodes and one for workers");
 }
 
 #[test]

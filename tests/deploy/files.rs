@@ -1,19 +1,22 @@
-//! The files of `deploy/`.
+//! Locates the files in `deploy/`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The folder.
+/// Returns the path of the `deploy/` directory.
 pub(crate) fn deploy() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests are in a workspace").join("deploy")
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .parent()
+        .expect("the tests crate is inside the workspace")
+        .join("deploy")
 }
 
-/// The files of a folder there and below it that end like this, sorted.
+/// Returns the sorted paths of all files with extension `suffix` under `deploy/<directory>`.
 pub(crate) fn files(folder: &str, end: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     collect(&deploy().join(folder), end, &mut found);
     found.sort();
-    assert!(!found.is_empty(), "no {end} in deploy/{folder}");
+    assert!(!found.is_empty(), "no .{end} files in deploy/{folder}");
     found
 }
 

@@ -1,7 +1,7 @@
-//! A machine that systemd starts: the real one, as the first process of namespaces of its own.
+//! A lightweight test machine: a real systemd that runs as PID 1 in its own namespaces.
 //!
-//! It has the host's programs, and folders of its own for all that it writes. Its units are those that a test gives it and the
-//! few that every machine has, so that nothing of the host's services starts.
+//! The machine uses the host's programs but writes only to its own directories. It has only the test's units
+//! and a few standard targets, so none of the host's services start.
 
 use std::fmt::Write;
 use std::fs;
@@ -15,13 +15,15 @@ use tests::{program, until};
 
 use crate::files::deploy;
 
-/// What units name, and where it is in the machine.
+/// Paths that the units refer to, and their replacements inside the machine.
 const PLACES: [(&str, &str); 2] =
     [("/usr/local/bin/phalanx", "/run/machine/phalanx"), ("/etc/phalanx", "/run/machine/etc")];
 
-/// Makes the machine of the mounts that the test's process has, and becomes its first process. `FOLDER` is what the test gives it, `PROGRAM`
-/// is `phalanx`. Kernel settings of the host stay as they are: `/proc/sys` can only be read. systemd
-/// hands credentials over by a mount that has to show in other namespaces of this machine.
+/// The script that sets up the machine's mounts and then executes systemd as PID 1. `FOLDER` holds the test's
+/// files, and `PROGRAM` is the `phalanx` binary.
+///
+/// `/proc/sys` is read-only, which protects the host's kernel settings. The root mount is shared, because
+/// systemd passes credentials through a mount that must propagate to the machine's other namespaces.
 const BOOT: &str = "set -e
     mount --make-rprivate /
     ip link set lo up
@@ -45,24 +47,25 @@ const BOOT: &str = "set -e
     exec env -i container=phalanx-test PATH=/usr/sbin:/usr/bin:/sbin:/bin SYSTEMD_UNIT_PATH=/run/machine/units \\
         /lib/systemd/systemd --unit=multi-user.target --log-target=console --show-status=no";
 
-/// What other units name. The host's own would start all its services.
+/// The targets that other units refer to. They are stubs, because the host's versions would start all its
+/// services.
 const TARGETS: [&str; 6] = ["sysinit", "basic", "shutdown", "network-online", "multi-user", "sockets"];
 
-/// How many machines this process has started.
+/// The number of machines that this process has started.
 static STARTED: AtomicU32 = AtomicU32::new(0);
 
-/// A machine. It is gone when dropped, and when the test's process is.
+/// A running test machine. It is killed on drop or when the test process exits.
 pub(crate) struct Machine {
     folder: TempDir,
     group: PathBuf,
     process: Child,
 }
 
-/// What a machine is given before it starts.
+/// The configuration files and units of a machine that has not started yet.
 pub(crate) struct Parts(TempDir);
 
 impl Parts {
-    /// A cluster's secret and a worker's credential, as `/etc/phalanx` has them.
+    /// Creates a setup with a cluster secret and a worker credential in `/etc/phalanx`.
     pub(crate) fn new() -> Self {
         let folder = tempfile::tempdir().unwrap();
         for path in ["units", "etc"] {
@@ -88,12 +91,12 @@ impl Parts {
         path
     }
 
-    /// A file of `/etc/phalanx`.
+    /// Adds a file to `/etc/phalanx`.
     pub(crate) fn config(&self, name: &str, text: &str) {
         fs::write(self.0.path().join("etc").join(name), text).unwrap();
     }
 
-    /// A unit, or a part of one.
+    /// Adds a unit or a drop-in, with its paths adapted to the machine.
     pub(crate) fn unit(&self, name: &str, text: &str) {
         let text = PLACES.iter().fold(text.to_owned(), |text, (named, place)| text.replace(named, place));
         let path = self.0.path().join("units").join(name);
@@ -101,12 +104,12 @@ impl Parts {
         fs::write(path, text).unwrap();
     }
 
-    /// A unit of `deploy/systemd`, as it is.
+    /// Adds a unit from `deploy/systemd`.
     pub(crate) fn shipped(&self, name: &str) {
         self.unit(name, &fs::read_to_string(deploy().join("systemd").join(name)).unwrap());
     }
 
-    /// Starts the machine with these services, as `systemctl enable` makes it do.
+    /// Enables `services`, as `systemctl enable` would, and starts the machine.
     pub(crate) fn start(self, services: &[&str]) -> Machine {
         let wants = self.0.path().join("units/multi-user.target.wants");
         fs::create_dir(&wants).unwrap();
@@ -121,7 +124,7 @@ impl Parts {
         let group = groups().join(format!("phalanx-machine-{}-{number}", std::process::id()));
         fs::create_dir(&group).unwrap();
         let log = fs::File::create(self.0.path().join("log")).unwrap();
-        // In a group of its own first, which is then the root of all groups that the machine sees.
+        // Enter a new cgroup first. It becomes the root of the machine's cgroup namespace.
         let enter = "echo $$ > \"$GROUP/cgroup.procs\" && exec unshare --mount --pid --cgroup --uts --ipc --net \
                      --fork --kill-child --mount-proc sh -c \"$BOOT\"";
         let process = Command::new("setpriv")
@@ -138,7 +141,8 @@ impl Parts {
 }
 
 impl Machine {
-    /// Runs a command there. `None` as long as the machine has no first process, or where the command fails.
+    /// Runs a command in the machine and returns its stdout. Returns `None` if the command fails or the
+    /// machine has no PID 1 yet.
     pub(crate) fn run(&self, command: &[&str]) -> Option<String> {
         let pid = self.process.id();
         let first = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).ok()?;
@@ -148,23 +152,23 @@ impl Machine {
         output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
     }
 
-    /// A property of a unit.
+    /// Returns a property of a unit, or an empty string if it cannot be read.
     pub(crate) fn property(&self, unit: &str, name: &str) -> String {
         self.run(&["systemctl", "show", unit, "--value", "--property", name]).unwrap_or_default()
     }
 
-    /// Waits until systemd says that the machine has started, with all of its services.
+    /// Waits until systemd reports that the machine and all its services have started.
     pub(crate) async fn has_started(&self) {
         let mut state = String::new();
         let started = async || {
-            // It fails while the machine starts.
+            // `is-system-running` exits with an error during boot.
             state = self.run(&["sh", "-c", "systemctl is-system-running; true"]).unwrap_or_default();
             state == "running"
         };
         until(&format!("the machine has started; {}", self.folder.path().display()), started).await;
     }
 
-    /// All that the machine and its services have said, for a failure.
+    /// Returns the machine's log and console output, for diagnosing a failure.
     pub(crate) fn said(&self) -> String {
         let mut said = String::new();
         for file in ["log", "console"] {
@@ -182,14 +186,15 @@ impl Drop for Machine {
         }
         let _ = self.process.kill();
         let _ = self.process.wait();
-        // The kernel clears a namespace of processes a moment after its first one has ended.
+        // The kernel kills the rest of a PID namespace shortly after PID 1 exits, so the cgroup may still be
+        // busy.
         while remove(&self.group).is_err_and(|error| error.kind() == io::ErrorKind::ResourceBusy) {
             std::thread::yield_now();
         }
     }
 }
 
-/// Removes a group, and those in it.
+/// Removes a cgroup and its descendants.
 fn remove(group: &Path) -> io::Result<()> {
     for entry in fs::read_dir(group)?.flatten() {
         if entry.file_type()?.is_dir() {
@@ -199,12 +204,12 @@ fn remove(group: &Path) -> io::Result<()> {
     fs::remove_dir(group)
 }
 
-/// Where control groups of version 2 are.
+/// Returns the mount point of the cgroup v2 hierarchy.
 fn groups() -> PathBuf {
     let mounts = fs::read_to_string("/proc/self/mounts").unwrap();
     let mount = mounts.lines().map(|line| line.split(' ')).find_map(|mut parts| {
         let path = parts.nth(1)?;
         (parts.next() == Some("cgroup2")).then(|| PathBuf::from(path))
     });
-    mount.expect("this needs control groups of version 2")
+    mount.expect("this test needs cgroup v2")
 }

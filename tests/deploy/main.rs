@@ -1,7 +1,7 @@
-//! What `deploy/` offers must work with the program as it is: each file is read the way its reader will read it, and the units
-//! start in machines of their own.
+//! Tests the files in `deploy/` against the current binary. Each file is parsed the way its consumer parses
+//! it, and the systemd units are started in isolated namespaces.
 
-#![allow(clippy::unwrap_used, reason = "a file that cannot be read is wrong")]
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod boot;
 mod configurations;

@@ -1,7 +1,7 @@
-//! The manifests of Kubernetes: each document is of a type that Kubernetes knows, and has no field that it does not.
+//! Checks that each Kubernetes manifest has a known type and no unknown fields.
 //!
-//! The API server drops an unknown field with a warning that nobody reads. Here a document is read into its type and written
-//! out again: what does not come back was not understood.
+//! The API server drops unknown fields with only a warning. These tests deserialize each document into its
+//! type and serialize it again. A field that does not survive the round trip is unknown.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use crate::files::files;
 
-/// Every document with where it stands.
+/// Returns every YAML document in the manifests, with its location.
 pub(crate) fn documents() -> Vec<(String, Value)> {
     let mut all = Vec::new();
     for path in files("kubernetes", "yaml") {
@@ -30,7 +30,7 @@ pub(crate) fn documents() -> Vec<(String, Value)> {
     all
 }
 
-/// What is wrong with a document.
+/// Returns the schema errors in a document.
 fn mistakes(document: &Value) -> Vec<String> {
     let text = |key: &str| document[key].as_str().unwrap_or_default();
     match (text("apiVersion"), text("kind")) {
@@ -44,7 +44,7 @@ fn mistakes(document: &Value) -> Vec<String> {
         ("policy/v1", "PodDisruptionBudget") => of_type::<PodDisruptionBudget>(document),
         ("rbac.authorization.k8s.io/v1", "Role") => of_type::<Role>(document),
         ("rbac.authorization.k8s.io/v1", "RoleBinding") => of_type::<RoleBinding>(document),
-        (version, kind) => vec![format!("nobody checks a {kind} of {version}: add its type here")],
+        (version, kind) => vec![format!("no check exists for {kind} in {version}; add its type here")],
     }
 }
 
@@ -57,7 +57,7 @@ fn of_type<T: DeserializeOwned + Serialize>(document: &Value) -> Vec<String> {
     lost
 }
 
-/// Notes what was given and has not come back.
+/// Appends to `lost` every field of `given` that is missing or different in the round-tripped value `back`.
 fn compare(at: &str, given: &Value, back: &Value, lost: &mut Vec<String>) {
     match (given, back) {
         (Value::Object(given), Value::Object(back)) => {
@@ -75,15 +75,15 @@ fn compare(at: &str, given: &Value, back: &Value, lost: &mut Vec<String>) {
             }
         }
         (given, back) if given == back => {}
-        (given, back) => lost.push(format!("{at}: {given} is read as {back}")),
+        (given, back) => lost.push(format!("{at}: {given} is parsed as {back}")),
     }
 }
 
-/// The document of this kind and name.
+/// Returns the document with this kind and name.
 fn the(kind: &str, name: &str) -> Value {
     let is_it = |document: &Value| document["kind"] == kind && document["metadata"]["name"] == name;
     let found = documents().into_iter().map(|(_, document)| document).find(is_it);
-    found.unwrap_or_else(|| panic!("there is no {kind} {name}"))
+    found.unwrap_or_else(|| panic!("no {kind} named {name} in the manifests"))
 }
 
 #[test]
@@ -100,7 +100,7 @@ fn a_field_that_kubernetes_does_not_know_is_found() {
     assert_eq!(mistakes(&set), [".spec.template.spec.containers[0].readynessProbe is unknown"]);
     let mut service = the("Service", "phalanx-control");
     service["spec"]["publishNotReadyAddresses"] = json!("yes");
-    assert_eq!(mistakes(&service).len(), 1, "a text is no truth value");
+    assert_eq!(mistakes(&service).len(), 1, "a string should not be accepted as a boolean");
     service["kind"] = json!("Servise");
     assert_eq!(mistakes(&service).len(), 1);
 }
@@ -109,13 +109,13 @@ fn a_field_that_kubernetes_does_not_know_is_found() {
 fn a_cluster_can_form_and_can_be_rolled() {
     let set = the("StatefulSet", "phalanx-control");
     let service = the("Service", "phalanx-control");
-    // Ready comes after having been found, and drains are waited for.
+    // Pods must be discoverable before they are ready, and need time to drain on termination.
     assert_eq!(service["spec"]["clusterIP"], "None");
     assert_eq!(service["spec"]["publishNotReadyAddresses"], true);
     assert_eq!(set["spec"]["podManagementPolicy"], "Parallel");
     assert_eq!(set["spec"]["serviceName"], service["metadata"]["name"]);
     assert!(set["spec"]["template"]["spec"]["terminationGracePeriodSeconds"].as_u64().unwrap() > 100);
-    // The cluster waits for as many as there are.
+    // `expected-controls` must match the number of replicas.
     let config = the("ConfigMap", "phalanx");
     let control: toml::Table = config["data"]["control.toml"].as_str().unwrap().parse().unwrap();
     assert_eq!(control["expected-controls"].as_integer(), set["spec"]["replicas"].as_i64());

@@ -1,4 +1,4 @@
-//! What servers of metrics read: alerts for Prometheus, and a board for Grafana. Each name in them is one that nodes tell.
+//! Checks the Prometheus alerts and the Grafana dashboard against the metrics that nodes export.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,10 +10,10 @@ use serde_json::Value;
 
 use crate::files::files;
 
-/// What stands where a name may stand, and is none of a metric: functions, labels and words of PromQL do not begin so.
+/// The prefix of all metric names, which distinguishes them from PromQL functions, labels and keywords.
 const PREFIX: &str = "phalanx_";
 
-/// The names of the series of a family.
+/// Returns the series names of a metric family.
 fn series(family: &MetricFamily) -> Vec<String> {
     match family.kind {
         MetricKind::Histogram => ["_bucket", "_sum", "_count"].map(|end| family.name.clone() + end).into(),
@@ -21,7 +21,7 @@ fn series(family: &MetricFamily) -> Vec<String> {
     }
 }
 
-/// The names in a text.
+/// Returns the metric names that occur in `text`.
 fn names(text: &str) -> BTreeSet<&str> {
     let is_of_name = |c: char| c.is_ascii_alphanumeric() || c == '_';
     text.split(|c: char| !is_of_name(c)).filter(|word| word.starts_with(PREFIX)).collect()
@@ -32,7 +32,7 @@ async fn each_name_in_alerts_and_boards_is_one_that_nodes_tell() {
     let secret = Secret::generate(&SystemEntropy::new());
     let control = Control::builder("media", &secret).id("c").listen("127.0.0.1:0").config(Config::local());
     let families = control.start().await.unwrap().metrics().read().await;
-    // Texts for people name a histogram as a whole.
+    // Descriptions refer to a histogram by its family name, so allow that too.
     let told: BTreeSet<String> =
         families.iter().flat_map(|family| [series(family), vec![family.name.clone()]].concat()).collect();
     for file in files("prometheus", "yaml").into_iter().chain(files("grafana", "json")) {
@@ -62,7 +62,7 @@ fn the_board_is_one_for_any_data_source() {
     }
 }
 
-/// Tests here are left out where `promtool` is missing.
+/// Tests that are skipped if `promtool` is not installed.
 mod promtool {
     use super::*;
 

@@ -1,4 +1,5 @@
-//! The units of systemd: by systemd's own judgement where it is installed, else by the names of sections and keys.
+//! Validates the systemd units with `systemd-analyze` where it is installed, and against a list of known keys
+//! everywhere.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -8,10 +9,10 @@ use tests::program;
 
 use crate::files::files;
 
-/// Where the units say that the program is.
+/// The path of the `phalanx` binary in the units.
 const INSTALLED: &str = "/usr/local/bin/phalanx";
 
-/// The keys that the units here use, each read up in systemd.unit(5), systemd.service(5), systemd.exec(5) and
+/// The keys that the units use, each checked against systemd.unit(5), systemd.service(5), systemd.exec(5) or
 /// systemd.kill(5).
 const KEYS: &[(&str, &str)] = &[
     ("Unit", "Description Wants After"),
@@ -28,7 +29,7 @@ const KEYS: &[(&str, &str)] = &[
     ("Install", "WantedBy"),
 ];
 
-/// Sections, keys and values of a unit, in their order.
+/// Parses a unit into its section, key and value entries, in order.
 fn read(text: &str) -> Result<Vec<(String, String, String)>, String> {
     let (mut section, mut entries) = (String::new(), Vec::new());
     for line in text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')) {
@@ -37,7 +38,7 @@ fn read(text: &str) -> Result<Vec<(String, String, String)>, String> {
         } else if let Some((key, value)) = line.split_once('=') {
             entries.push((section.clone(), key.to_owned(), value.to_owned()));
         } else {
-            return Err(format!("{line:?} is no section and no key"));
+            return Err(format!("{line:?} is neither a section header nor an assignment"));
         }
     }
     Ok(entries)
@@ -64,7 +65,8 @@ fn every_key_of_a_unit_is_known() {
     assert!(unknown("[Service]\nNotifyAccess\n").is_err());
 }
 
-/// What systemd says of a unit, with the program that was built instead of the one that would be installed.
+/// Returns the diagnostics of `systemd-analyze verify` for a unit, with the built binary in place of the
+/// installed one.
 fn verify(name: &str, text: &str) -> String {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join(name);
@@ -73,7 +75,7 @@ fn verify(name: &str, text: &str) -> String {
         .arg("verify")
         .arg(&path)
         .output()
-        .expect("systemd-analyze is installed");
+        .expect("systemd-analyze should be installed");
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
     if output.status.success() || !said.is_empty() { said } else { format!("{}", output.status) }
 }
@@ -85,12 +87,12 @@ fn systemd_finds_nothing_wrong() {
         let text = fs::read_to_string(&path).unwrap();
         assert_eq!(verify(&name, &text), "", "{name}");
         let planted = verify(&name, &text.replace("NotifyAccess=main", "NotifyAcess=main"));
-        assert!(planted.contains("NotifyAcess"), "a mistake is found: {planted}");
+        assert!(planted.contains("NotifyAcess"), "a misspelled key should be reported: {planted}");
     }
 }
 
-/// What units may have in place of a word, as systemd 249 of Ubuntu 22.04 knows it (systemd.unit(5), "Specifiers"). A later one takes
-/// what it does not know as text there.
+/// The units may only use specifiers that systemd 249 (Ubuntu 22.04) supports; see "Specifiers" in
+/// systemd.unit(5). That version treats newer specifiers as literal text.
 #[test]
 fn units_need_no_later_systemd_than_people_have() {
     for path in files("systemd", "service") {
@@ -119,7 +121,7 @@ fn a_unit_tells_systemd_and_the_program_the_same() {
         assert!(environment.contains(data.as_str()), "{environment:?}");
         let socket = format!("PHALANX_SOCKET=%t/{}/", value("RuntimeDirectory"));
         assert!(environment.iter().any(|variable| variable.starts_with(&socket)), "{environment:?}");
-        // The names that the agent looks for.
+        // These are the credential names that the agent looks for.
         let credential = value("LoadCredential").split(':').next().unwrap();
         assert!(["secret", "worker-credential"].contains(&credential), "{credential}");
     }

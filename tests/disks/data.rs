@@ -1,4 +1,4 @@
-//! A data store on a full disk.
+//! Replicated object storage on a full disk.
 
 use std::fs;
 

@@ -1,20 +1,20 @@
-//! A small disk, which a test fills and empties.
+//! A small disk that a test can fill and free.
 
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-/// A file system in memory. Only what [`Disk::command`] starts sees it; it goes with this value.
+/// A tmpfs that only processes started with [`Disk::command`] can see. It is unmounted on drop.
 pub(crate) struct Disk {
-    /// A process that does nothing but hold the namespace.
+    /// An idle process that keeps the mount namespace alive.
     holder: Child,
-    /// The same folder, as seen from outside.
+    /// The mount point as seen from outside the namespace, through `/proc`.
     folder: PathBuf,
 }
 
 impl Disk {
-    /// Mounts one at a folder, which is made.
+    /// Creates `directory` and mounts a tmpfs of the given size on it.
     pub(crate) fn mount(folder: &Path, size: &str) -> Self {
         fs::create_dir(folder).unwrap();
         let script = r#"mount -t tmpfs -o "size=$2" tmpfs "$1" && echo mounted && exec sleep infinity"#;
@@ -22,33 +22,35 @@ impl Disk {
         holder.args(["--mount", "sh", "-c", script, "sh"]).arg(folder).arg(size);
         let mut holder = holder.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap();
         let mut said = [0; 8];
-        std::io::Read::read_exact(holder.stdout.as_mut().unwrap(), &mut said).expect("a disk can be mounted");
+        std::io::Read::read_exact(holder.stdout.as_mut().unwrap(), &mut said)
+            .expect("the tmpfs should be mounted");
         let root = PathBuf::from(format!("/proc/{}/root", holder.id()));
         let folder = root.join(folder.strip_prefix("/").unwrap());
         Self { holder, folder }
     }
 
-    /// A program that sees the disk. The process is the program's own.
+    /// Returns a command that runs `program` in the disk's mount namespace. `nsenter` uses `exec`, so the
+    /// child process is the program itself.
     pub(crate) fn command(&self, program: &Path) -> Command {
         let mut command = Command::new("nsenter");
         command.arg(format!("--mount=/proc/{}/ns/mnt", self.holder.id())).arg("--").arg(program);
         command
     }
 
-    /// Leaves no room.
+    /// Uses up all free space with one file.
     pub(crate) fn fill(&self) {
         let mut file = File::create(self.folder.join("fill")).unwrap();
         while file.write_all(&[0; 4_096]).is_ok() {}
     }
 
-    /// Leaves no room for another file, however small.
+    /// Uses up all free inodes, so that not even an empty file can be created.
     pub(crate) fn fill_with_files(&self) {
         while File::create(self.folder.join(format!("fill-{}", fs::read_dir(&self.folder).unwrap().count())))
             .is_ok()
         {}
     }
 
-    /// Takes that back.
+    /// Deletes the file that [`Self::fill`] created.
     pub(crate) fn make_room(&self) {
         fs::remove_file(self.folder.join("fill")).unwrap();
     }
@@ -57,7 +59,7 @@ impl Disk {
         self.folder.join(file).exists()
     }
 
-    /// Whether these words are in a file.
+    /// Returns whether `file` contains `text`.
     pub(crate) fn contains(&self, file: &str, words: &str) -> bool {
         let bytes = fs::read(self.folder.join(file)).unwrap_or_default();
         bytes.windows(words.len()).any(|window| window == words.as_bytes())
@@ -66,7 +68,7 @@ impl Disk {
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        // One that has ended already cannot be killed.
+        // `kill` may fail if the process has already exited.
         let _ = self.holder.kill();
         let _ = self.holder.wait();
     }

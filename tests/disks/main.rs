@@ -1,8 +1,9 @@
-//! Agents on small disks of their own, which are full for a while.
+//! Tests of agents whose disk fills up.
 //!
-//! Needs Linux, root, and util-linux: the disks are file systems in memory, in a mount namespace that ends with its test.
+//! These tests need Linux, root and util-linux. Each disk is a small tmpfs in a mount namespace that ends
+//! with its test.
 
-#![allow(clippy::unwrap_used, reason = "a scenario that cannot go on has failed")]
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod data;
 mod disk;
@@ -20,17 +21,17 @@ use tests::program;
 
 use disk::Disk;
 
-/// How long anything may take on a busy machine: longer than the longest pause of a store that fails.
+/// The timeout of every wait. It exceeds the store's longest retry backoff, even on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// A job that runs nowhere, of which its name is enough, or with so much to store.
+/// Returns the spec of a job with no instances, padded with `bytes` bytes to control its stored size.
 fn job(name: &str, bytes: usize) -> String {
     let words = "x".repeat(bytes);
     format!("name = \"{name}\"\ncount = 0\n[process]\nprogram = \"sh\"\narguments = [\"{words}\"]\n")
 }
 
-/// Writes down what a command says, for its owner alone.
+/// Runs `phalanx` with `arguments` and writes its stdout to a file that only the owner can read.
 fn write_secret(folder: &Path, file: &str, arguments: &[&str]) {
     let secret = Command::new(program()).args(arguments).current_dir(folder).output().unwrap();
     let mut options = fs::OpenOptions::new();
@@ -38,7 +39,7 @@ fn write_secret(folder: &Path, file: &str, arguments: &[&str]) {
     file.write_all(&secret.stdout).unwrap();
 }
 
-/// One control node, whose store is on a disk that outlives it.
+/// A control node whose store is on a small disk that survives agent restarts.
 struct Stage {
     folder: tempfile::TempDir,
     disk: Disk,
@@ -82,7 +83,7 @@ impl Stage {
         agent.arg("--data-dir").arg(self.path("disk").join("c1")).args(arguments);
         let log = fs::OpenOptions::new().append(true).create(true).open(self.path("log")).unwrap();
         self.agent = Some(agent.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().unwrap());
-        self.until("the node serves", |stage| stage.status()["ready"] == true);
+        self.until("the node is ready", |stage| stage.status()["ready"] == true);
     }
 
     fn kill(&mut self) {
@@ -91,7 +92,7 @@ impl Stage {
         agent.wait().unwrap();
     }
 
-    /// What a command says, which may fail.
+    /// Runs a CLI command against the node and returns its stdout, ignoring the exit status.
     fn ask(&self, arguments: &[&str]) -> String {
         let mut command = Command::new(program());
         command.args(arguments).arg("--socket").arg(self.path("c1.sock")).stdin(Stdio::null());
@@ -126,14 +127,14 @@ impl Stage {
             }
             std::thread::sleep(PAUSE);
         }
-        panic!("not within {PATIENCE:?}: {what}; {}", self.log());
+        panic!("timed out after {PATIENCE:?} waiting until {what}; {}", self.log());
     }
 }
 
 impl Drop for Stage {
     fn drop(&mut self) {
         if let Some(agent) = &mut self.agent {
-            // One that has ended already cannot be killed.
+            // `kill` may fail if the process has already exited.
             let _ = agent.kill();
             let _ = agent.wait();
         }
@@ -147,27 +148,27 @@ fn what_was_accepted_while_the_disk_was_full_is_there_after_a_crash() {
     stage.apply("before", 1);
     stage.disk.fill();
     stage.apply("meanwhile", 30_000);
-    stage.until("the node says that its store is behind", |stage| {
+    stage.until("the node reports that its store is behind", |stage| {
         stage.status()["notices"][0]["notice"] == "store-behind"
     });
     let status = stage.status();
-    assert_eq!(status["ready"], true, "it serves all the same");
+    assert_eq!(status["ready"], true, "the node should stay ready");
     assert!(status["explanation"].as_str().unwrap().contains("changes are not stored"), "{status}");
     stage.disk.make_room();
     stage.apply("afterwards", 1);
-    stage.until("all is stored", |stage| stage.status()["notices"] == Value::Array(Vec::new()));
+    stage.until("all changes are stored", |stage| stage.status()["notices"] == Value::Array(Vec::new()));
     let told = |words| stage.log().matches(words).count();
     assert_eq!(
-        (told("WARN phalanx::runtime::storing"), told("the store works again")),
+        (told("WARN phalanx::runtime::store_writer"), told("the store works again")),
         (1, 1),
         "{}",
         stage.log()
     );
-    // What was applied last waits for the next turn of the store.
+    // The last change is only persisted by the store's next write.
     stage.until("the last job is stored too", |stage| stage.disk.contains("c1/node.redb", "afterwards"));
     stage.kill();
     stage.start();
-    stage.until("all jobs are back", |stage| stage.jobs() == ["before", "meanwhile", "afterwards"]);
+    stage.until("all jobs are restored", |stage| stage.jobs() == ["before", "meanwhile", "afterwards"]);
 }
 
 #[test]
@@ -177,9 +178,9 @@ fn what_must_be_written_down_is_refused_while_the_disk_is_full() {
     let publish = |stage: &Stage, name: &str| stage.ask(&["publish", name, "-o", "json"]).contains(name);
     assert!(publish(&stage, "before"));
     stage.disk.fill();
-    // The last page of the file has room for some lines.
-    stage.until("a change is refused", |stage| !publish(stage, "meanwhile"));
-    assert_eq!(stage.status()["ready"], true, "it serves all the same");
+    // The last page of the audit log still has space for a few lines.
+    stage.until("a change is rejected", |stage| !publish(stage, "meanwhile"));
+    assert_eq!(stage.status()["ready"], true, "the node should stay ready");
     stage.disk.make_room();
     assert!(publish(&stage, "afterwards"));
     stage.kill();
@@ -188,5 +189,5 @@ fn what_must_be_written_down_is_refused_while_the_disk_is_full() {
     let audit: Value = serde_json::from_str(&audit).unwrap();
     let lines = audit.as_array().unwrap();
     let ends = [lines.first(), lines.last()].map(|line| line.unwrap()["object"].as_str().unwrap());
-    assert_eq!(ends, ["before", "afterwards"], "whole lines only: {audit}");
+    assert_eq!(ends, ["before", "afterwards"], "the audit log should contain only complete lines: {audit}");
 }

@@ -1,4 +1,5 @@
-//! Programs at a worker whose disk is full: they run, and what is not kept is told.
+//! Programs on a worker with a full disk. They still run, and the CLI reports any output that could not be
+//! stored.
 
 use std::fs;
 use std::process::{Child, Command, Output, Stdio};
@@ -8,7 +9,7 @@ use tests::program;
 use crate::disk::Disk;
 use crate::{PATIENCE, PAUSE, write_secret};
 
-/// What the worker allows, in its own folder.
+/// The worker's configuration, with placeholders for the test directory and the control node's address.
 const WORKER: &str = r#"
 cluster = "disks"
 role = "worker"
@@ -25,7 +26,7 @@ programs = ["sh"]
 roots = ["ROOT"]
 "#;
 
-/// A control node on a disk with room, and a worker on one that will have none.
+/// A control node on the host's disk, and a worker on a small disk that the test fills.
 struct Stage {
     folder: tempfile::TempDir,
     disk: Disk,
@@ -44,7 +45,7 @@ impl Stage {
         control.args(["agent", "--cluster", "disks", "--node", "c1", "--listen", "127.0.0.1:0"]);
         control.args(["--preset", "local", "--secret-file", "secret", "--socket", "c1.sock"]);
         stage.run(control, "c1.log");
-        let status = stage.until("the control node serves", &["status", "-o", "json"], |said| {
+        let status = stage.until("the control node is ready", &["status", "-o", "json"], |said| {
             serde_json::from_slice::<serde_json::Value>(&said.stdout)
                 .is_ok_and(|status| status["ready"] == true)
         });
@@ -80,21 +81,21 @@ impl Stage {
             }
             std::thread::sleep(PAUSE);
         }
-        panic!("not within {PATIENCE:?}: {what}; {:?}", self.ask(arguments));
+        panic!("timed out after {PATIENCE:?} waiting until {what}; {:?}", self.ask(arguments));
     }
 }
 
 impl Drop for Stage {
     fn drop(&mut self) {
         for agent in &mut self.agents {
-            // One that has ended already cannot be killed.
+            // `kill` may fail if the process has already exited.
             let _ = agent.kill();
             let _ = agent.wait();
         }
     }
 }
 
-/// The output, the words beside it, and the exit code.
+/// Returns a command's stdout, stderr and exit code.
 fn said(output: &Output) -> (&str, &str, i32) {
     let text = |bytes| std::str::from_utf8(bytes).unwrap();
     (text(&output.stdout), text(&output.stderr), output.status.code().unwrap())
@@ -109,7 +110,7 @@ fn programs_run_and_what_is_not_kept_is_told() {
     let full = stage.ask(&version);
     let (out, words, code) = said(&full);
     assert_eq!((out, code), ("version 7\n", 3), "{words}");
-    assert!(words.contains("does not take") && words.contains("No space left"), "{words}");
+    assert!(words.contains("cannot write the program's") && words.contains("No space left"), "{words}");
 
     let run = stage.ask(&["task", "run", "w1", "--", "sh", "-c", "echo version 8; exit 4"]);
     let (name, words, code) = said(&run);
@@ -117,15 +118,16 @@ fn programs_run_and_what_is_not_kept_is_told() {
     let logs = stage.ask(&["task", "logs", "-f", name.trim()]);
     let (out, words, code) = said(&logs);
     assert_eq!((out, code), ("", 0), "{words}");
-    assert!(words.contains("the worker's disk did not take 10 bytes (No space left"), "{words}");
+    assert!(words.contains("the worker could not write 10 bytes to disk (No space left"), "{words}");
     assert!(words.contains("exit code 4"), "{words}");
 
     let followed = stage.ask(&["task", "run", "w1", "--follow", "--", "sh", "-c", "echo version 9; exit 5"]);
     let (out, words, code) = said(&followed);
-    assert!((out, code) == ("", 5) && words.contains("did not take 10 bytes"), "{words}");
+    assert!((out, code) == ("", 5) && words.contains("could not write 10 bytes"), "{words}");
 }
 
-/// The disk has no room for the folder of a task: the oldest one of a task that has ended goes for it.
+/// If a task's directory cannot be created, the worker deletes that of the oldest finished task to make
+/// space.
 #[test]
 fn programs_run_where_not_even_a_folder_fits() {
     let stage = Stage::start("4m,nr_inodes=100");

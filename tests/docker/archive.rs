@@ -1,4 +1,4 @@
-//! Image archives, as `docker save` writes them, made by hand.
+//! Builds image archives in the format of `docker save`.
 
 use std::fs;
 use std::io::Write;
@@ -6,22 +6,22 @@ use std::process::{Command, Stdio};
 
 use serde_json::json;
 
-/// The name of the image that scenarios run.
+/// The name of the test image.
 pub(crate) const IMAGE: &str = "busybox:test";
 
-/// Its programs.
+/// The busybox applets that the image links into `/bin`.
 const PROGRAMS: &[&str] = &[
     "sh", "echo", "sleep", "cat", "env", "pwd", "dd", "id", "kill", "head", "yes", "true", "test", "touch",
     "tail",
 ];
 
-/// The parts of an image of one layer.
+/// The layer and configuration of a single-layer image.
 pub(crate) struct Image {
     pub(crate) layer: Vec<u8>,
     pub(crate) config: Vec<u8>,
 }
 
-/// Static busybox with its names, and this file beside it.
+/// Builds an image with static busybox, links for its applets, and a file `/mark` that contains `mark`.
 pub(crate) fn image(mark: &str) -> Image {
     let advice = "install the Debian package busybox-static";
     let busybox = fs::read("/bin/busybox").unwrap_or_else(|error| panic!("/bin/busybox: {error}; {advice}"));
@@ -45,7 +45,7 @@ pub(crate) fn image(mark: &str) -> Image {
     Image { layer, config: config.to_string().into_bytes() }
 }
 
-/// The archive of an image under these names.
+/// Returns an archive that contains `image`, tagged with `names`.
 pub(crate) fn archive(image: &Image, names: &[&str]) -> Vec<u8> {
     let mut tar = Tar::default();
     let config = format!("{}.json", sha256(&image.config));
@@ -56,7 +56,7 @@ pub(crate) fn archive(image: &Image, names: &[&str]) -> Vec<u8> {
     tar.end()
 }
 
-/// The hash, in hexadecimal digits.
+/// Returns the SHA-256 hash of `bytes` in hexadecimal.
 pub(crate) fn sha256(bytes: &[u8]) -> String {
     let mut command = Command::new("sha256sum");
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
@@ -65,7 +65,7 @@ pub(crate) fn sha256(bytes: &[u8]) -> String {
     String::from_utf8(output.stdout).unwrap()[..64].to_owned()
 }
 
-/// A tar file that grows (POSIX.1-1988, ustar).
+/// A minimal in-memory tar writer (POSIX.1-1988, ustar).
 #[derive(Default)]
 struct Tar(Vec<u8>);
 

@@ -1,4 +1,4 @@
-//! The program `phalanx`: its agent's configuration of containers, and its commands about them.
+//! Tests of the agent's Docker configuration and the `phalanx docker` commands.
 
 use std::fs::{self, OpenOptions};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -13,11 +13,11 @@ use tests::program;
 use crate::archive::{IMAGE, archive, image};
 use crate::daemon::{Daemon, kill};
 
-/// How long anything may take on a busy machine: a minute.
+/// The number of polls before a wait times out. This amounts to one minute.
 const LOOKS_MAX: u32 = 1_200;
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// The only worker.
+/// The name of the only worker.
 const WORKER: &str = "worker-1";
 
 const POLICY: &str = r#"
@@ -35,7 +35,7 @@ kept-max = 1
 memory-max = "64MiB"
 "#;
 
-/// What a command has said.
+/// The exit code and output of a CLI command.
 #[derive(Debug)]
 struct Said {
     code: Option<i32>,
@@ -54,7 +54,7 @@ impl Said {
     }
 }
 
-/// A control node and a worker, as processes, which end with this value.
+/// A control node process and a worker process, which are killed on drop.
 struct Agents {
     folder: TempDir,
     processes: Vec<Child>,
@@ -99,7 +99,7 @@ impl Agents {
         command
     }
 
-    /// Starts an agent, and waits until it serves.
+    /// Starts an agent and waits until it is ready.
     fn agent(&mut self, socket: &str, arguments: &[&str]) {
         let mut command = self.command(&["agent", "--preset", "local", "--listen", "127.0.0.1:0"]);
         let log = fs::File::create(self.folder.path().join("log")).unwrap();
@@ -107,7 +107,7 @@ impl Agents {
         self.processes.push(command.spawn().unwrap());
         let ready = self.run(&["status", "--wait", "60s", "--socket", socket]);
         let log = fs::read_to_string(self.folder.path().join("log")).unwrap();
-        assert_eq!(ready.code, Some(0), "{ready:?} (it must be built with --features docker): {log}");
+        assert_eq!(ready.code, Some(0), "{ready:?} (phalanx must be built with --features docker): {log}");
     }
 
     fn run(&self, arguments: &[&str]) -> Said {
@@ -116,12 +116,12 @@ impl Agents {
         Said { code: output.status.code(), out: text(output.stdout), err: text(output.stderr) }
     }
 
-    /// Asks the control node.
+    /// Runs a CLI command against the control node.
     fn ask(&self, arguments: &[&str]) -> Said {
         self.run(&[arguments, &["--socket", "c.sock"]].concat())
     }
 
-    /// Runs a shell with this script in a container at the worker.
+    /// Runs a shell script in a container on the worker, with `flags` added to `phalanx docker run`.
     fn shell(&self, more: &[&str], script: &str) -> Said {
         self.run(&shell(more, script))
     }
@@ -137,7 +137,7 @@ fn shell<'a>(more: &[&'a str], script: &'a str) -> Vec<&'a str> {
     [&run[..], more, &["--", "sh", "-c", script]].concat()
 }
 
-/// Waits until something is so.
+/// Polls until `poll` returns a value, and panics on timeout.
 fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     for _ in 0..LOOKS_MAX {
         if let Some(found) = look() {
@@ -145,10 +145,10 @@ fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
         }
         std::thread::sleep(PAUSE);
     }
-    panic!("not in time: {what}");
+    panic!("timed out waiting until {what}");
 }
 
-/// Daemon, agents, and the image.
+/// Starts a daemon and the agents, and loads the test image.
 async fn stage() -> (Daemon, Agents) {
     let daemon = Daemon::start().await;
     let agents = Agents::start(&daemon);
@@ -170,21 +170,26 @@ async fn a_container_runs_there_as_if_it_ran_here() {
     let lines: Vec<Value> = told.out.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert_eq!((&lines[0]["text"], &lines[1]["exit"]["code"]), (&"a\n".into(), &2.into()), "{told:?}");
     let large = agents.shell(&[], "yes | head -c 8000000").ends_with(0);
-    assert_eq!(large.out.len(), 8_000_000, "it waits for its reader: {}", large.err);
+    assert_eq!(
+        large.out.len(),
+        8_000_000,
+        "the container should block until its output is read: {}",
+        large.err
+    );
     assert_eq!(large.err, "");
 
     let other = agents.ask(&["docker", "run", WORKER, "alpine"]).ends_with(255);
     assert!(other.err.contains("does not allow the image"), "{other:?}");
     for (flag, word) in
-        [("--privileged", "privileged"), ("--network=host", "host"), ("--mount=/:/m", "folder")]
+        [("--privileged", "privileged"), ("--network=host", "host"), ("--mount=/:/m", "directory")]
     {
         let refused = agents.shell(&[flag], "true").ends_with(255);
         assert!(refused.err.contains(word), "{refused:?}");
     }
     let pulled = agents.ask(&["docker", "pull", WORKER, "busybox:none"]).ends_with(1);
-    assert!(pulled.err.contains("to pull images"), "{pulled:?}");
+    assert!(pulled.err.contains("does not allow pulling images"), "{pulled:?}");
     let absent = agents.ask(&["docker", "run", WORKER, "busybox:none", "--pull", "never"]).ends_with(255);
-    assert!(absent.err.contains("no image"), "{absent:?}");
+    assert!(absent.err.contains("not found: pull it"), "{absent:?}");
 
     let script = "trap 'echo caught; exit 9' INT; echo ready; while :; do sleep 0.05; done";
     let mut running = agents.command(&shell(&[], script)).stdout(Stdio::piped()).spawn().unwrap();
@@ -208,7 +213,7 @@ async fn a_container_is_a_task_that_is_looked_after() {
         (&name.as_str().into(), &"running".into()),
         "{listed:?}"
     );
-    eventually("its first line", || {
+    eventually("the container logs its first line", || {
         (agents.ask(&["docker", "logs", &name]).ends_with(0).out == "ready\n").then_some(())
     });
     let inside = ["docker", "exec", &name, "--socket", "c.sock", "--", "sh", "-c", "cat /mark; exit 3"];
@@ -225,11 +230,11 @@ async fn a_container_is_a_task_that_is_looked_after() {
     assert!(listed.contains("it was told to stop: exited with code 5"), "{listed}");
     assert!(listed.contains("busybox:test sh -c"), "{listed}");
     let logs = agents.ask(&["docker", "logs", "-f", &name]).ends_with(0);
-    assert!(logs.out == "ready\nended\n" && logs.err.contains("exit code 5"), "{logs:?}");
+    assert!(logs.out == "ready\nended\n" && logs.err.contains("exited with code 5"), "{logs:?}");
     agents.ask(&["docker", "exec", &name, "--", "true"]).ends_with(255);
 
     let kept = agents.shell(&["--keep"], "exit 4").ends_with(4);
-    assert!(kept.err.contains("is kept"), "{kept:?}");
+    assert!(kept.err.contains("kept container"), "{kept:?}");
     let listed = agents.containers();
     assert_eq!(listed[0]["state"], "kept", "{listed:?}");
     let id = &listed[0]["container"].as_str().unwrap()[..12];
@@ -254,13 +259,13 @@ async fn a_job_of_containers_is_restarted_when_they_fail_and_stays_when_they_run
     agents.write("web.toml", JOB);
     agents.ask(&["job", "apply", "web.toml"]).ends_with(0);
     let described = || agents.ask(&["job", "describe", "web", "-o", "json"]).json();
-    let failed = eventually("it stays failed", || {
+    let failed = eventually("the instance has failed permanently", || {
         let instance = described()["instances"].get(0).cloned()?;
         (instance["state"] == "failed").then_some(instance)
     });
     assert_eq!(failed["attempt"], 2, "{failed}");
     let ended = failed["ended"].to_string();
-    assert!(ended.contains("no paper") && ended.contains("exit code 7"), "{failed}");
+    assert!(ended.contains("no paper") && ended.contains("the container exited with code 7"), "{failed}");
     let last = &failed["ended"][1];
     assert_eq!((&last["exit_code"], &last["reason"]), (&7.into(), &"exited with code 7".into()), "{failed}");
     let program = &described()["program"];
@@ -270,8 +275,9 @@ async fn a_job_of_containers_is_restarted_when_they_fail_and_stays_when_they_run
 
     agents.write("web.toml", &JOB.replace("exit 7", "exec sleep 1000"));
     agents.ask(&["job", "apply", "web.toml", "--wait=60s"]).ends_with(0);
-    // The instance runs once its task does, which makes the container.
-    eventually("its container runs", || (daemon.containers().len() == 1).then_some(()));
+    // The instance counts as running when its task starts, which is before the task has created the
+    // container.
+    eventually("the job's container is running", || (daemon.containers().len() == 1).then_some(()));
     agents.ask(&["job", "rm", "web", "--wait=60s"]).ends_with(0);
-    eventually("nothing is left", || daemon.containers().is_empty().then_some(()));
+    eventually("all containers are removed", || daemon.containers().is_empty().then_some(()));
 }

@@ -1,4 +1,4 @@
-//! A Docker daemon of a scenario's own.
+//! A private Docker or Podman daemon for one test.
 
 use std::fs::{self, File};
 use std::path::PathBuf;
@@ -9,35 +9,35 @@ use std::time::Duration;
 use tempfile::TempDir;
 use tests::until;
 
-/// What to do where it does not start.
-const NEEDS: &str = "these tests start Docker daemons: run them as root, with the Debian packages docker.io and \
-                     busybox-static, or leave out the test binary `docker`";
+/// The advice shown if the daemon cannot start.
+const NEEDS: &str = "these tests start Docker daemons: run them as root with the Debian packages docker.io and \
+     busybox-static installed, or skip the test binary `docker`";
 
-/// How long a daemon may take to answer, and to end. One that takes longer hangs.
+/// How long the daemon may take to respond or to exit before it is considered hung.
 const ANSWER_MAX: Duration = Duration::from_secs(40);
 
-/// How often a process is looked at that is to end.
+/// How often to check whether the daemon has exited.
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How often it is started before a scenario gives up.
+/// The maximum number of attempts to start the daemon.
 const STARTS_MAX: u32 = 3;
 
-/// Which daemon.
+/// The container engine that a test runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Engine {
     Docker,
-    /// On a machine that cannot limit processes.
+    /// Docker without the `pids` cgroup controller, so that it cannot limit the number of processes.
     DockerWithoutLimits,
     Podman,
 }
 
-/// What makes such a machine, and then becomes the daemon.
+/// A script that unmounts the `pids` cgroup controller and then executes its arguments.
 const WITHOUT_LIMITS: &str = "umount /sys/fs/cgroup/pids && exec \"$0\" \"$@\"";
 
-/// Podman asks for more open files than a test's process may have.
+/// Podman's configuration. It lowers the default ulimits, which exceed those of the test process.
 const PODMAN: &str = "[containers]\ndefault_ulimits = [\"nofile=1024:1024\", \"nproc=1024:1024\"]\n";
 
-/// A daemon, which ends with this value, and with the test's process however that ends.
+/// A running daemon. It is stopped on drop, or by the kernel if the test process dies.
 pub(crate) struct Daemon {
     folder: TempDir,
     process: Option<Child>,
@@ -45,14 +45,14 @@ pub(crate) struct Daemon {
 }
 
 impl Daemon {
-    /// Starts one, and waits until it answers.
+    /// Starts a Docker daemon and waits until it responds.
     pub(crate) async fn start() -> Self {
         Self::start_as(Engine::Docker).await
     }
 
-    /// Starts one of this kind.
+    /// Starts a daemon of the given engine and waits until it responds.
     pub(crate) async fn start_as(engine: Engine) -> Self {
-        // A path of a socket has at most a hundred characters.
+        // Keep the path short, because a Unix socket path is limited to about 100 bytes.
         let folder = tempfile::Builder::new().prefix("pd-").tempdir_in("/tmp").unwrap();
         let mut daemon = Self { folder, process: None, engine };
         fs::write(daemon.path("daemon.json"), "{}").unwrap();
@@ -61,14 +61,15 @@ impl Daemon {
         daemon
     }
 
-    /// Starts it again after its end, with further options; and once more where it gives up, as init systems do: one that
-    /// was killed finds the number of a containerd that is gone, and waits for it in vain.
+    /// Starts or restarts the daemon with extra `options`, and waits until it responds. Retries if the daemon
+    /// exits, as an init system would: after a kill, it can find the PID of a dead containerd and time out
+    /// waiting for it.
     pub(crate) async fn begin(&mut self, options: &[&str]) {
         let mut starts = 1;
         self.spawn(options);
-        until("the daemon answers", async || {
+        until("the daemon responds", async || {
             if let Some(status) = self.process.as_mut().unwrap().try_wait().unwrap() {
-                assert!(starts < STARTS_MAX, "the daemon has ended ({status}); {NEEDS}:\n{}", self.log());
+                assert!(starts < STARTS_MAX, "the daemon exited ({status}); {NEEDS}:\n{}", self.log());
                 starts += 1;
                 self.spawn(options);
             }
@@ -79,7 +80,7 @@ impl Daemon {
 
     fn spawn(&mut self, options: &[&str]) {
         let log = File::options().create(true).append(true).open(self.path("log")).unwrap();
-        // The kernel ends it with the thread that has started it: that of the scenario.
+        // `--pdeathsig` makes the kernel stop the daemon when the test's thread exits.
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "TERM"]);
         match self.engine {
@@ -136,7 +137,7 @@ impl Daemon {
         self.folder.path().join(name)
     }
 
-    /// Its socket.
+    /// Returns the path of the daemon's socket.
     pub(crate) fn socket(&self) -> PathBuf {
         self.path("docker.sock")
     }
@@ -145,12 +146,12 @@ impl Daemon {
         fs::read_to_string(self.path("log")).unwrap_or_default()
     }
 
-    /// Ends it as an administrator does.
+    /// Stops the daemon gracefully with SIGTERM.
     pub(crate) async fn stop(&mut self) {
         self.signal("TERM").await;
     }
 
-    /// Ends it without a word.
+    /// Kills the daemon with SIGKILL.
     pub(crate) async fn kill(&mut self) {
         self.signal("KILL").await;
     }
@@ -158,15 +159,16 @@ impl Daemon {
     async fn signal(&mut self, signal: &str) {
         let mut process = self.process.take().unwrap();
         kill(signal, process.id());
-        until("the daemon ends", async || process.try_wait().unwrap().is_some()).await;
+        until("the daemon exits", async || process.try_wait().unwrap().is_some()).await;
     }
 
-    /// The names of all of its containers, whether they run or not, as its own program lists them.
+    /// Returns the names of all containers, running or not, according to the `docker` CLI.
     pub(crate) fn containers(&self) -> Vec<String> {
         self.docker(&["ps", "--all", "--format", "{{.Names}}"]).lines().map(str::to_owned).collect()
     }
 
-    /// Its own program, which waits for the daemon without end by itself.
+    /// Returns a `docker` CLI command for this daemon. It has a timeout, because the CLI would otherwise wait
+    /// forever.
     fn client(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new("timeout");
         command.arg(ANSWER_MAX.as_secs().to_string()).arg("docker");
@@ -174,13 +176,13 @@ impl Daemon {
         command
     }
 
-    /// Runs its own program.
+    /// Runs the `docker` CLI against this daemon, asserts success and returns its stdout.
     pub(crate) fn docker(&self, arguments: &[&str]) -> String {
         let output =
             self.client(arguments).output().unwrap_or_else(|error| panic!("docker: {error}; {NEEDS}"));
         assert!(
             output.status.success(),
-            "docker {arguments:?}: {}, {}; the daemon says:\n{}",
+            "docker {arguments:?}: {}, {}; daemon log:\n{}",
             output.status,
             String::from_utf8_lossy(&output.stderr),
             self.log()
@@ -189,7 +191,7 @@ impl Daemon {
     }
 }
 
-/// Whether a process ends within [`ANSWER_MAX`].
+/// Returns whether `process` exits within [`TIMEOUT`].
 fn ends(process: &mut Child) -> bool {
     let looks = ANSWER_MAX.as_millis() / LOOK_INTERVAL.as_millis();
     (0..looks).any(|_| {
@@ -198,7 +200,7 @@ fn ends(process: &mut Child) -> bool {
     })
 }
 
-/// Sends a process a signal.
+/// Sends a signal to a process.
 pub(crate) fn kill(signal: &str, process: u32) {
     let _ = Command::new("kill").args(["-s", signal, &process.to_string()]).status();
 }
@@ -206,7 +208,7 @@ pub(crate) fn kill(signal: &str, process: u32) {
 impl Drop for Daemon {
     fn drop(&mut self) {
         let Some(mut process) = self.process.take() else { return };
-        // Containers first: a daemon waits for them when it ends.
+        // Remove the containers first, because the daemon waits for them during shutdown.
         let listed = self.client(&["ps", "--all", "--quiet"]).output();
         let listed = listed.map(|output| String::from_utf8_lossy(&output.stdout).into_owned());
         let containers: Vec<String> = listed.unwrap_or_default().lines().map(str::to_owned).collect();
@@ -215,11 +217,11 @@ impl Drop for Daemon {
         }
         kill("TERM", process.id());
         if !ends(&mut process) {
-            eprintln!("the daemon does not end, and is killed; it says:\n{}", self.log());
+            eprintln!("the daemon did not exit; killing it. Its log:\n{}", self.log());
             let _ = process.kill();
         }
         let _ = process.wait();
-        // A namespace of the host's network is left mounted, and would keep the folder.
+        // The daemon leaves the host's network namespace mounted, which would prevent deleting the directory.
         let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
         let folder = self.folder.path().to_string_lossy();
         for mount in mounts.lines().filter_map(|line| line.split(' ').nth(1)) {

@@ -1,4 +1,4 @@
-//! How containers end, and that nothing of them is left.
+//! How containers exit, and that they are removed afterwards.
 
 use std::time::Duration;
 
@@ -13,12 +13,16 @@ use crate::stage::{DEAF, PATIENT, Stage, shell};
 async fn a_container_runs_as_its_image_says_and_is_gone_when_its_task_has_ended() {
     let stage = Stage::start().await;
     let container = stage.run(Run::new(IMAGE)).await;
-    let finished = soon("it ends", container.finished()).await.unwrap();
+    let finished = soon("the container exits", container.finished()).await.unwrap();
     assert_eq!((finished.exit_code, finished.oom_killed, &finished.kept), (0, false, &None));
     assert_eq!(finished.last_lines, ["as the image says"]);
     assert_eq!((finished.stdout_bytes, finished.stderr_bytes), (18, 0));
-    assert_eq!(stage.daemon.containers(), Vec::<String>::new(), "gone before the end is told");
-    let said = stage.listener.wait(container.task().id(), "its events", |said| said.len() == 2).await;
+    assert_eq!(
+        stage.daemon.containers(),
+        Vec::<String>::new(),
+        "the container should be removed before the task ends"
+    );
+    let said = stage.listener.wait(container.task().id(), "both events arrive", |said| said.len() == 2).await;
     assert!(matches!(&said[0], Said::Started { image, .. } if image.starts_with("sha256:")), "{said:?}");
     stage.end().await;
 }
@@ -29,10 +33,10 @@ async fn exit_codes_are_exact() {
     for (script, exit_code) in [("exit 7", 7), ("exit 255", 255), ("no-such-program", 127)] {
         assert_eq!(stage.finish(shell(script)).await.exit_code, exit_code, "{script}");
     }
-    // A signal that a process sends to the first one of its container is kept away, unless it has a parent there.
+    // PID 1 ignores signals from inside its container. With an init process, the shell is not PID 1.
     assert_eq!(stage.finish(shell("kill -TERM $$").init()).await.exit_code, 128 + 15);
     let absent = stage.run(Run::new(IMAGE).command(["/no/such/program"])).await;
-    let error = soon("it does not start", absent.finished()).await.unwrap_err();
+    let error = soon("the container fails to start", absent.finished()).await.unwrap_err();
     assert!(
         matches!(&error, TaskError::Failed(DockerError::Api { text, .. }) if text.contains("/no/such/program"))
     );
@@ -64,19 +68,25 @@ async fn signals_and_orders_to_stop_reach_a_container() {
         assert_eq!(container.signal(wrong).await, Err(CallError::Failed(DockerError::NoSuchSignal(wrong))));
     }
     container.signal(10).await.unwrap();
-    let finished = soon("it ends", container.finished()).await.unwrap();
+    let finished = soon("the container exits", container.finished()).await.unwrap();
     assert_eq!((finished.exit_code, finished.last_lines.last().unwrap().as_str()), (5, "caught"));
 
     let container = stage.shell(PATIENT).await;
     stage.ready(&container).await;
     container.stop(Duration::from_secs(60)).await.unwrap();
-    assert_eq!(soon("it ends long before its grace", container.finished()).await.unwrap().exit_code, 5);
+    assert_eq!(
+        soon("the container exits before its grace period ends", container.finished())
+            .await
+            .unwrap()
+            .exit_code,
+        5
+    );
 
-    // The framework's own order to stop is the same.
+    // Stopping the task has the same effect as stopping the container.
     let container = stage.shell(PATIENT).await;
     stage.ready(&container).await;
     container.task().stop(Duration::from_secs(60)).await.unwrap();
-    assert_eq!(soon("it ends", container.finished()).await.unwrap().exit_code, 5);
+    assert_eq!(soon("the container exits", container.finished()).await.unwrap().exit_code, 5);
     stage.end().await;
 }
 
@@ -86,12 +96,12 @@ async fn who_does_not_stop_is_killed_after_the_grace() {
     let container = stage.shell(DEAF).await;
     stage.ready(&container).await;
     container.stop(Duration::from_millis(300)).await.unwrap();
-    assert_eq!(soon("it is killed", container.finished()).await.unwrap().exit_code, 128 + 9);
-    // With a small init, what does not handle signals ends by them.
+    assert_eq!(soon("the container is killed", container.finished()).await.unwrap().exit_code, 128 + 9);
+    // With an init process, a program without signal handlers is terminated by SIGTERM.
     let container = stage.run(shell("echo ready; sleep 1000").init()).await;
     stage.ready(&container).await;
     container.stop(Duration::from_secs(60)).await.unwrap();
-    assert_eq!(soon("it ends", container.finished()).await.unwrap().exit_code, 128 + 15);
+    assert_eq!(soon("the container exits", container.finished()).await.unwrap().exit_code, 128 + 15);
     stage.end().await;
 }
 

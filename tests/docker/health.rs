@@ -1,4 +1,4 @@
-//! Containers whose worker looks whether they do their work.
+//! Health checks of containers.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use tests::{first, soon, until};
 
 use crate::stage::{PATIENT, Stage, shell};
 
-/// A check by this script inside the container, whose failures count from the first one on.
+/// Returns a health check that runs `script` in the container, with no start period.
 fn check(script: &str, timeout: Duration) -> HealthCheck {
     let mut check = HealthCheck::new(Probe::Command(["sh", "-c", script].map(str::to_owned).into()));
     (check.every, check.timeout) = (Duration::from_millis(100), timeout);
@@ -17,12 +17,15 @@ fn check(script: &str, timeout: Duration) -> HealthCheck {
     check
 }
 
-/// Waits until a container was stopped for its check, and gives the reason.
+/// Waits until a container is stopped for failing its health check, and returns the reason.
 async fn why_it_failed(stage: &Stage, container: &Container) -> String {
-    let end = soon("its task fails", container.finished()).await;
+    let end = soon("the container's task fails", container.finished()).await;
     assert!(matches!(end, Err(TaskError::Failed(DockerError::ExitedBadly(_)))), "{end:?}");
     let worker = stage.worker();
-    let note = first("its end is noted", async || worker.task_note(container.task().id()).await.ok()?).await;
+    let note = first("the task's exit status is recorded", async || {
+        worker.task_note(container.task().id()).await.ok()?
+    })
+    .await;
     note.ending.unwrap().words
 }
 
@@ -31,13 +34,13 @@ async fn a_container_that_fails_its_check_is_stopped() {
     let stage = Stage::start().await;
     let script = format!("touch /well; trap 'rm /well' USR2; {PATIENT}");
     let look = check("test -e /well || { echo ill >&2; exit 4; }", Duration::from_secs(60));
-    // The first check may come before the file.
+    // Allow a start period, because the first check may run before the file exists.
     let mut patient = look.clone();
     patient.start_period = Duration::from_secs(600);
     let container = stage.run(shell(&script).health_check(&patient).unwrap()).await;
     stage.ready(&container).await;
     let (worker, task) = (stage.worker(), container.task().id().clone());
-    until("it is well", async || worker.task_health(&task).await == Ok(Some(true))).await;
+    until("the container is healthy", async || worker.task_health(&task).await == Ok(Some(true))).await;
     container.signal(12).await.unwrap();
     let why = why_it_failed(&stage, &container).await;
     assert!(why.starts_with("its health check (sh -c test -e /well"), "{why}");
@@ -52,7 +55,10 @@ async fn a_check_that_hangs_in_a_container_fails_and_is_not_repeated() {
     let script = "trap 'cat /looks; exit 5' TERM; while :; do sleep 0.05; done";
     let container = stage.run(shell(script).health_check(&hangs).unwrap()).await;
     let why = why_it_failed(&stage, &container).await;
-    assert!(why.ends_with("an earlier check still runs: no answer within 200ms"), "{why}");
+    assert!(
+        why.ends_with("the previous health check command is still running: no response within 200ms"),
+        "{why}"
+    );
     let details = stage.worker().task_details(container.task().id()).await.unwrap().unwrap();
     assert_eq!(details.log.iter().filter(|line| *line == "x").count(), 1, "{details:?}");
     stage.end().await;

@@ -1,4 +1,4 @@
-//! Commands in a container that runs, and what it uses.
+//! Running commands in a container, and reading its resource usage.
 
 use phalanx::CallError;
 use phalanx_drivers::docker::{DockerError, EXEC_OUTPUT_BYTES_MAX, Exec};
@@ -37,29 +37,32 @@ async fn commands_run_inside_and_stats_are_there() {
     let mut exec = command("echo $A; pwd; id -u; echo oops >&2; exit 3");
     exec.environment.insert("A".to_owned(), "given".to_owned());
     (exec.folder, exec.user) = (Some("/work".to_owned()), Some("7".to_owned()));
-    let output = soon("the command ends", container.exec(exec)).await.unwrap();
+    let output = soon("the command exits", container.exec(exec)).await.unwrap();
     assert_eq!((output.exit_code, output.is_cut), (3, false));
     assert_eq!((&output.stdout[..], &output.stderr[..]), (&b"given\n/work\n7\n"[..], &b"oops\n"[..]));
 
-    let output = soon("it is cut", container.exec(command("head -c 1000000 /dev/zero"))).await.unwrap();
+    let output =
+        soon("the command with truncated output exits", container.exec(command("head -c 1000000 /dev/zero")))
+            .await
+            .unwrap();
     assert_eq!((output.exit_code, output.is_cut, output.stdout.len()), (0, true, EXEC_OUTPUT_BYTES_MAX));
-    let output = soon("it ends", container.exec(command("kill -0 1; echo $?"))).await.unwrap();
-    assert_eq!(&output.stdout[..], b"0\n", "it sees the first process of the container");
+    let output = soon("the command exits", container.exec(command("kill -0 1; echo $?"))).await.unwrap();
+    assert_eq!(&output.stdout[..], b"0\n", "the command should see the container's PID 1");
 
-    let stats = soon("the stats come", container.stats()).await.unwrap();
+    let stats = soon("the stats arrive", container.stats()).await.unwrap();
     assert!(stats.cpu_ns > 0 && stats.processes > 0, "{stats:?}");
     assert!((1..=64 << 20).contains(&stats.memory_bytes) && stats.memory_bytes_max == 64 << 20, "{stats:?}");
 
-    // What the kernel keeps of a file is no use of memory, to people who look at both.
+    // The page cache must not count as used memory, so that the value matches `docker stats`.
     let writes = command("head -c 30000000 /dev/zero > /tmp/file");
-    assert_eq!(soon("it is written", container.exec(writes)).await.unwrap().exit_code, 0);
-    let ours = soon("the stats come", container.stats()).await.unwrap().memory_bytes;
+    assert_eq!(soon("the file is written", container.exec(writes)).await.unwrap().exit_code, 0);
+    let ours = soon("the stats arrive", container.stats()).await.unwrap().memory_bytes;
     let shown = stage.daemon.docker(&["stats", "--no-stream", "--format", "{{.MemUsage}}"]);
     let theirs = usage_bytes(&shown).expect(&shown);
-    assert!((ours as f64 - theirs).abs() < 4_000_000.0, "{ours} bytes, and docker says {shown}");
+    assert!((ours as f64 - theirs).abs() < 4_000_000.0, "{ours} bytes, but docker reports {shown}");
 
     container.signal(9).await.unwrap();
-    soon("it ends", container.finished()).await.unwrap();
+    soon("the container exits", container.finished()).await.unwrap();
     let not_running = CallError::Failed(DockerError::NotRunning);
     assert_eq!(container.exec(command("true")).await, Err(not_running.clone()));
     assert_eq!(container.stats().await, Err(not_running));
@@ -74,6 +77,6 @@ async fn commands_are_refused_unless_the_policy_allows_them() {
     let error = container.exec(command("true")).await.unwrap_err();
     assert!(matches!(&error, CallError::Failed(DockerError::Refused(_))), "{error:?}");
     container.signal(9).await.unwrap();
-    soon("it ends", container.finished()).await.unwrap();
+    soon("the container exits", container.finished()).await.unwrap();
     stage.end().await;
 }

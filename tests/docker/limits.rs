@@ -1,4 +1,4 @@
-//! Limits hold: of the kernel for one container, of the policy for all.
+//! Resource limits of a single container, and the policy's limits across all containers.
 
 use phalanx::TaskError;
 use phalanx_drivers::docker::{DockerError, Limits, MountSource};
@@ -11,11 +11,11 @@ use crate::stage::{DEAF, Stage, shell};
 async fn who_takes_too_much_memory_is_killed_and_the_end_says_so() {
     let all = Limits { memory_bytes: Some(32 << 20), processes: Some(20), cpu_percent: Some(150) };
     let stage = Stage::start_with(|policy| policy.limits(all)).await;
-    // What asks for more than the policy says gets what the policy says.
+    // A requested limit above the policy's limit is lowered to it.
     let asked = Limits { memory_bytes: Some(1 << 40), ..Limits::default() };
     let greedy = shell("exec dd if=/dev/zero of=/dev/null bs=128M count=1").limits(asked);
-    // Each is killed; whether the daemon hears why before it hears of the exit is a race of its own.
-    first("the daemon has noticed why", async || {
+    // The container is always killed, but the daemon may see the exit before the OOM event, so retry.
+    first("the daemon reports the OOM kill", async || {
         let finished = stage.finish(greedy.clone()).await;
         assert_eq!(finished.exit_code, 128 + 9, "{finished:?}");
         finished.oom_killed.then_some(())
@@ -35,10 +35,10 @@ async fn who_takes_too_much_memory_is_killed_and_the_end_says_so() {
 async fn a_limit_that_the_daemon_cannot_hold_refuses_the_container() {
     let stage = Stage::start_on(Engine::DockerWithoutLimits, |policy| policy).await;
     let container = stage.shell("echo unlimited").await;
-    let end = soon("it is refused", container.finished()).await;
+    let end = soon("the container is refused", container.finished()).await;
     let Err(TaskError::Failed(DockerError::Invalid(why))) = &end else { panic!("{end:?}") };
     assert!(why.contains("PIDs limit discarded"), "{why}");
-    until("it is removed", async || stage.daemon.containers().is_empty()).await;
+    until("the container is removed", async || stage.daemon.containers().is_empty()).await;
     stage.end().await;
 }
 
@@ -50,16 +50,16 @@ async fn no_more_containers_run_or_are_kept_than_the_policy_says() {
         stage.ready(container).await;
     }
     let third = stage.shell("true").await;
-    let end = soon("it is refused", third.finished()).await;
+    let end = soon("the container is refused", third.finished()).await;
     assert_eq!(end, Err(TaskError::Failed(DockerError::TooMany(2))));
     for container in running {
         container.signal(9).await.unwrap();
-        soon("it ends", container.finished()).await.unwrap();
+        soon("the container exits", container.finished()).await.unwrap();
     }
     let kept = stage.finish(shell("echo kept").keep()).await;
     let second = stage.run(shell("true").keep()).await;
     assert_eq!(
-        soon("it is refused", second.finished()).await,
+        soon("the container is refused", second.finished()).await,
         Err(TaskError::Failed(DockerError::TooManyKept(1)))
     );
     assert_eq!(stage.daemon.docker(&["logs", kept.kept.as_ref().unwrap()]), "kept\n");

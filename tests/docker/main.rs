@@ -1,13 +1,13 @@
-//! Containers as tasks, on real Docker daemons.
+//! Tests of the Docker driver against real daemons.
 //!
-//! Each scenario starts a daemon of its own, with its folders, its socket and its containerd below a temporary folder, and
-//! sends it an image that is made here of Debian's static busybox: nothing comes from a network. The machine's own daemon,
-//! if it has one, is left alone.
+//! Each test starts its own daemon, with its data, socket and containerd in a temporary directory. The test
+//! image is built locally from Debian's static busybox, so no network access is needed. The host's own daemon
+//! is not touched.
 //!
-//! Needs Linux, root, and Debian's docker.io and busybox-static; for one scenario podman.
+//! These tests need Linux, root, and Debian's docker.io and busybox-static packages. One test needs podman.
 
 #![cfg(target_os = "linux")]
-#![allow(clippy::unwrap_used, reason = "a scenario that cannot go on has failed")]
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod archive;
 mod commands;

@@ -1,4 +1,4 @@
-//! Containers of a worker whose process was killed.
+//! Containers left behind by a killed worker.
 
 use std::process::{Child, Command, Stdio};
 
@@ -9,7 +9,7 @@ use tests::{first, known_end, soon, until};
 use crate::archive::{IMAGE, archive, image};
 use crate::stage::{DEAF, Stage, WORKER, shell};
 
-/// A worker as a process of its own. Killed when it is dropped.
+/// A worker in a separate process, which is killed on drop.
 struct Apart(Child);
 
 impl Apart {
@@ -33,22 +33,22 @@ impl Apart {
 
 impl Drop for Apart {
     fn drop(&mut self) {
-        // It may have been killed before.
+        // The process may have been killed already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// A container of a worker that is killed then.
+/// Starts a container and then kills its worker.
 async fn left_behind(stage: &Stage, on_orphans: &str) -> Container {
     let mut worker = Apart::start(stage, on_orphans);
     let archive = archive(&image("first"), &[IMAGE]);
-    first("the worker takes the image", async || load_bytes(&stage.worker(), archive.clone()).await.ok())
+    first("the worker loads the image", async || load_bytes(&stage.worker(), archive.clone()).await.ok())
         .await;
-    let container = soon("it starts", run(&stage.worker(), shell(DEAF))).await.unwrap();
+    let container = soon("the container starts", run(&stage.worker(), shell(DEAF))).await.unwrap();
     stage.ready(&container).await;
     worker.kill();
-    assert_eq!(stage.daemon.containers().len(), 1, "it runs on");
+    assert_eq!(stage.daemon.containers().len(), 1, "the container should outlive its worker");
     container
 }
 
@@ -56,16 +56,16 @@ async fn left_behind(stage: &Stage, on_orphans: &str) -> Container {
 async fn a_worker_that_starts_again_removes_what_its_former_life_has_left() {
     let stage = Stage::without_worker().await;
     let container = left_behind(&stage, "remove").await;
-    // Somebody else's containers are nobody's business here.
+    // Containers that Phalanx did not create must be left alone.
     let foreign = ["run", "--detach", "--network=none", "--name=foreign", IMAGE, "sleep", "1000"];
     stage.daemon.docker(&foreign);
     let _again = Apart::start(&stage, "remove");
-    until("it is removed", async || stage.daemon.containers() == ["foreign"]).await;
+    until("the orphan is removed", async || stage.daemon.containers() == ["foreign"]).await;
     assert_eq!(
-        known_end("its task is lost", async || container.finished().await).await,
+        known_end("the orphan's task is reported as lost", async || container.finished().await).await,
         Err(TaskError::Lost)
     );
-    let left = first("the worker answers", async || orphans(&stage.worker()).await.ok()).await;
+    let left = first("the worker responds", async || orphans(&stage.worker()).await.ok()).await;
     assert_eq!(left, []);
     stage.daemon.docker(&["rm", "--force", "foreign"]);
     stage.end().await;
@@ -76,7 +76,7 @@ async fn a_worker_that_reports_lists_them_and_removes_them_when_asked() {
     let stage = Stage::without_worker().await;
     let container = left_behind(&stage, "report").await;
     let _again = Apart::start(&stage, "report");
-    let left = first("it is listed", async || orphans(&stage.worker()).await.ok()).await;
+    let left = first("the orphan is listed", async || orphans(&stage.worker()).await.ok()).await;
     let [Orphan { container: id, task, is_running: true, is_kept: false, .. }] = &left[..] else {
         panic!("{left:?}")
     };
@@ -85,13 +85,13 @@ async fn a_worker_that_reports_lists_them_and_removes_them_when_asked() {
         let error = remove(&stage.worker(), wrong).await;
         assert_eq!(error, Err(CallError::Failed(DockerError::NoSuchContainer(wrong.to_owned()))));
     }
-    // What runs for a task is no orphan.
-    let running = soon("it starts", run(&stage.worker(), shell(DEAF))).await.unwrap();
+    // The container of a running task is not an orphan.
+    let running = soon("the container starts", run(&stage.worker(), shell(DEAF))).await.unwrap();
     stage.ready(&running).await;
     assert_eq!(orphans(&stage.worker()).await.unwrap(), left);
     remove(&stage.worker(), id.clone()).await.unwrap();
     assert_eq!(orphans(&stage.worker()).await.unwrap(), []);
     running.signal(9).await.unwrap();
-    soon("it ends", running.finished()).await.unwrap();
+    soon("the container exits", running.finished()).await.unwrap();
     stage.end().await;
 }

@@ -1,4 +1,4 @@
-//! What containers write: whole, in order, each stream apart, and within bounds.
+//! Container output: complete, ordered, separated by stream and rate-limited.
 
 use phalanx_drivers::docker::{Said, Stream};
 use tests::soon;
@@ -9,11 +9,11 @@ use crate::stage::{Stage, shell, text};
 async fn both_streams_come_apart_with_offsets_and_exact_to_the_byte() {
     let stage = Stage::start().await;
     let container = stage.shell("echo out; echo err >&2; echo -n more; head -c 200000 /dev/zero >&2").await;
-    let finished = soon("it ends", container.finished()).await.unwrap();
+    let finished = soon("the container exits", container.finished()).await.unwrap();
     assert_eq!((finished.stdout_bytes, finished.stderr_bytes), (8, 200_004));
     let length = |said: &[Said], of| text(said, of).len();
     let whole = |said: &[Said]| length(said, Stream::Stdout) == 8 && length(said, Stream::Stderr) == 200_004;
-    let said = stage.listener.wait(container.task().id(), "all of the output", whole).await;
+    let said = stage.listener.wait(container.task().id(), "all output arrives", whole).await;
     assert_eq!(text(&said, Stream::Stdout), "out\nmore");
     assert_eq!(text(&said, Stream::Stderr), format!("err\n{}", "\0".repeat(200_000)));
     let mut next = 0;
@@ -32,7 +32,7 @@ async fn what_is_too_much_is_named_as_skipped_and_the_last_lines_are_there() {
     let script =
         "yes aaaaaaaaaaaaaaa | head -n 500000; i=0; while test $i -lt 60; do echo $i; i=$((i+1)); done";
     let container = stage.shell(script).await;
-    let finished = soon("it ends", container.finished()).await.unwrap();
+    let finished = soon("the container exits", container.finished()).await.unwrap();
     let numbers: String = (0..60).map(|number| format!("{number}\n")).collect();
     let bytes = 500_000 * 16 + numbers.len() as u64;
     assert_eq!(finished.stdout_bytes, bytes);
@@ -50,11 +50,14 @@ async fn what_is_too_much_is_named_as_skipped_and_the_last_lines_are_there() {
         }
         next == bytes
     };
-    let said = stage.listener.wait(container.task().id(), "each byte is told or skipped", accounted).await;
+    let said = stage
+        .listener
+        .wait(container.task().id(), "each byte is delivered or reported as skipped", accounted)
+        .await;
     assert!(said.iter().any(|said| matches!(said, Said::Skipped { .. })));
 
     let silent = stage.run(shell("echo unheard").without_output_events()).await;
-    assert_eq!(soon("it ends", silent.finished()).await.unwrap().last_lines, ["unheard"]);
+    assert_eq!(soon("the container exits", silent.finished()).await.unwrap().last_lines, ["unheard"]);
     let of_silent = stage.listener.said(silent.task().id());
     assert!(
         !of_silent.iter().any(|said| matches!(said, Said::Output(_) | Said::Skipped { .. })),

@@ -1,4 +1,4 @@
-//! What the policy does not allow is refused, and the daemon never hears of it.
+//! Requests that the policy does not allow are refused before they reach the daemon.
 
 use phalanx::TaskError;
 use phalanx_drivers::docker::{DockerError, ImageError, MountSource, Pull, Run, load_bytes, pull};
@@ -36,7 +36,7 @@ async fn each_part_of_a_run_needs_its_permit() {
         let error = refusal(&stage, run.clone()).await;
         assert!(matches!(error, DockerError::Refused(_)), "{run:?}: {error:?}");
     }
-    // An id of an image that is there is no name of it.
+    // The ID of an allowed image cannot be used instead of its name.
     let id = stage.daemon.docker(&["images", "--quiet", "--no-trunc"]);
     let short = id.trim().strip_prefix("sha256:").unwrap()[..12].to_owned();
     assert_eq!(refusal(&stage, Run::new(short.clone())).await, DockerError::ImageNotAllowed(short));
@@ -50,7 +50,7 @@ async fn each_part_of_a_run_needs_its_permit() {
         matches!(&pulled, Err(ImageError::Task(TaskError::Failed(DockerError::Refused(_))))),
         "{pulled:?}"
     );
-    assert_eq!(stage.listener.all(), [], "nothing has started");
+    assert_eq!(stage.listener.all(), [], "no container should have started");
     stage.end().await;
 }
 
@@ -59,7 +59,7 @@ async fn archives_need_their_permit_and_have_a_cap() {
     let stage = Stage::start_with(|policy| policy.allow_archives(4 << 20)).await;
     let mut large = archive(&image("large"), &[IMAGE]);
     large.resize((4 << 20) + 1, 0);
-    let error = soon("it is refused", load_bytes(&stage.worker(), large)).await.unwrap_err();
+    let error = soon("the archive is refused", load_bytes(&stage.worker(), large)).await.unwrap_err();
     assert_eq!(error, ImageError::Task(TaskError::Failed(DockerError::ArchiveTooLarge(4 << 20))));
     stage.end().await;
 }
@@ -72,11 +72,12 @@ async fn a_privileged_container_is_one_where_the_policy_says_so() {
     assert!(ordinary.contains(&"NoNewPrivs:\t1".to_owned()), "{ordinary:?}");
     assert!(!ordinary.contains(&"has devices".to_owned()), "{ordinary:?}");
     let container = stage.run(shell(script).privileged()).await;
-    match soon("it ends", container.finished()).await {
+    match soon("the container exits", container.finished()).await {
         Ok(finished) => {
             assert!(finished.last_lines.contains(&"has devices".to_owned()), "{:?}", finished.last_lines);
         }
-        // A machine whose root lacks a capability cannot give all of them away: the daemon was asked for it.
+        // If the host's root lacks a capability, the daemon cannot grant them all. The error still shows that
+        // privileged mode was requested.
         Err(TaskError::Failed(DockerError::Api { text, .. })) => assert!(text.contains("caps"), "{text}"),
         other => panic!("{other:?}"),
     }

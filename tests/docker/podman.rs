@@ -1,4 +1,4 @@
-//! The same on Podman, which answers at a socket of its own as Docker does.
+//! The Docker driver against Podman's Docker-compatible API.
 
 use phalanx::CallError;
 use phalanx_drivers::docker::{DockerError, Exec, Limits, Stream};
@@ -19,11 +19,11 @@ async fn containers_of_podman_are_tasks_too() {
     let container = stage.run(shell(PATIENT).limits(limits)).await;
     stage.ready(&container).await;
     let exec = Exec { command: ["cat", "/mark"].map(str::to_owned).into(), ..Exec::default() };
-    assert_eq!(&soon("the command ends", container.exec(exec)).await.unwrap().stdout[..], b"first");
-    let stats = soon("the stats come", container.stats()).await.unwrap();
+    assert_eq!(&soon("the command exits", container.exec(exec)).await.unwrap().stdout[..], b"first");
+    let stats = soon("the stats arrive", container.stats()).await.unwrap();
     assert!(stats.memory_bytes > 0 && stats.memory_bytes_max == 64 << 20, "{stats:?}");
     container.stop(std::time::Duration::from_secs(20)).await.unwrap();
-    assert_eq!(soon("it ends", container.finished()).await.unwrap().exit_code, 5);
+    assert_eq!(soon("the container exits", container.finished()).await.unwrap().exit_code, 5);
     let said = stage.listener.said(container.task().id());
     assert_eq!(text(&said, Stream::Stdout), "ready\ncaught\n");
     assert_eq!(container.stats().await, Err(CallError::Failed(DockerError::NotRunning)));

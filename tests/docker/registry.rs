@@ -1,4 +1,5 @@
-//! A registry of one image, as small as a daemon takes it (Docker Registry HTTP API V2). Daemons speak plain HTTP to loopback.
+//! A minimal registry (Docker Registry HTTP API V2) that serves one image. Daemons use plain HTTP for
+//! loopback registries.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -11,20 +12,20 @@ use crate::archive::{Image, sha256};
 
 const MANIFEST: &str = "application/vnd.docker.distribution.manifest.v2+json";
 
-/// What it keeps for others.
+/// The path prefix for which the registry denies access.
 const PRIVATE: &str = "/v2/private/";
 
-/// What it has, by path.
+/// The registry's resources: path, content type and body.
 type Content = Vec<(String, &'static str, Vec<u8>)>;
 
-/// A registry on loopback.
+/// A test registry that listens on loopback.
 pub(crate) struct Registry {
     address: SocketAddr,
     is_closed: Arc<AtomicBool>,
 }
 
 impl Registry {
-    /// Serves an image as `app:1`.
+    /// Starts a registry that serves `image` as `app:1`.
     pub(crate) fn start(image: &Image) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
@@ -33,7 +34,7 @@ impl Registry {
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 if !closed.load(Ordering::Relaxed) {
-                    // A daemon that goes away is no concern of a registry.
+                    // The daemon may disconnect at any time.
                     let _ = serve(&stream, &content);
                 }
             }
@@ -41,12 +42,12 @@ impl Registry {
         Self { address, is_closed }
     }
 
-    /// The full reference of something that it may have.
+    /// Returns the full reference of the image `name` in this registry.
     pub(crate) fn image(&self, name: &str) -> String {
         format!("{}/{name}", self.address)
     }
 
-    /// Answers nobody any more.
+    /// Makes the registry close every new connection without responding.
     pub(crate) fn close(&self) {
         self.is_closed.store(true, Ordering::Relaxed);
     }
@@ -72,7 +73,7 @@ fn content(image: &Image) -> Content {
     ]
 }
 
-/// Answers one question.
+/// Serves one HTTP request.
 fn serve(stream: &TcpStream, content: &Content) -> std::io::Result<()> {
     let mut lines = BufReader::new(stream).lines();
     let question = lines.next().transpose()?.unwrap_or_default();

@@ -1,4 +1,4 @@
-//! A daemon, a control node, and a worker that runs containers; and what the control node has heard of them.
+//! The test fixture: a daemon, a control node that records events, and a worker that runs containers.
 
 use phalanx::{EventContext, EventHandler, NodeId, SystemEntropy, TaskId, WorkerHandle};
 use phalanx_drivers::docker::{
@@ -10,13 +10,13 @@ use tokio::sync::watch;
 use crate::archive::{IMAGE, archive, image};
 use crate::daemon::{Daemon, Engine};
 
-/// The worker.
+/// The name of the worker that runs containers.
 pub(crate) const WORKER: &str = "containers-w";
 
-/// What was heard: an event of a task.
+/// A received event, with its task and sequence number.
 type Heard = (TaskId, u64, Said);
 
-/// Writes down what tasks say.
+/// An event handler that records the events of all tasks.
 #[derive(Clone, Default)]
 pub(crate) struct Listener(watch::Sender<Vec<Heard>>);
 
@@ -29,7 +29,7 @@ impl EventHandler<Docker> for Listener {
 }
 
 impl Listener {
-    /// All that a task has said, in order and without repeats.
+    /// Returns a task's events in order, without duplicates.
     pub(crate) fn said(&self, task: &TaskId) -> Vec<Said> {
         let mut last = 0;
         let mut said = Vec::new();
@@ -42,12 +42,12 @@ impl Listener {
         said
     }
 
-    /// Everything that was heard of any task.
+    /// Returns the events of all tasks.
     pub(crate) fn all(&self) -> Vec<Said> {
         self.0.borrow().iter().map(|(_, _, said)| said.clone()).collect()
     }
 
-    /// Waits until what a task has said is as it should be.
+    /// Waits until a task's events satisfy `holds`, and returns them.
     pub(crate) async fn wait(&self, task: &TaskId, what: &str, holds: impl Fn(&[Said]) -> bool) -> Vec<Said> {
         let mut changes = self.0.subscribe();
         soon(what, async {
@@ -63,14 +63,14 @@ impl Listener {
         .await
     }
 
-    /// Waits until a container has written this to a stream, from its start.
+    /// Waits until a container's entire output on `stream` equals `expected`.
     pub(crate) async fn wait_text(&self, container: &Container, stream: Stream, expected: &str) {
         let what = format!("{expected:?} on {stream:?}");
         self.wait(container.task().id(), &what, |said| text(said, stream) == expected).await;
     }
 }
 
-/// All that was written to a stream.
+/// Returns the concatenated output on `stream` from `events`.
 pub(crate) fn text(said: &[Said], of: Stream) -> String {
     let mut bytes = Vec::new();
     for said in said {
@@ -82,7 +82,7 @@ pub(crate) fn text(said: &[Said], of: Stream) -> String {
     String::from_utf8(bytes).unwrap()
 }
 
-/// A stage.
+/// A daemon, a cluster that uses it, and the events that the cluster has received.
 pub(crate) struct Stage {
     pub(crate) cluster: Cluster,
     pub(crate) listener: Listener,
@@ -90,17 +90,17 @@ pub(crate) struct Stage {
 }
 
 impl Stage {
-    /// Starts one whose worker allows the image and archives of it.
+    /// Starts a fixture with the default policy, and loads the test image.
     pub(crate) async fn start() -> Self {
         Self::start_with(|policy| policy).await
     }
 
-    /// The same with more in the policy. The image is there.
+    /// Like [`Self::start`], but lets `configure` extend the policy.
     pub(crate) async fn start_with(more: impl FnOnce(Policy) -> Policy) -> Self {
         Self::start_on(Engine::Docker, more).await
     }
 
-    /// The same on this kind of daemon.
+    /// Like [`Self::start_with`], but with the given container engine.
     pub(crate) async fn start_on(engine: Engine, more: impl FnOnce(Policy) -> Policy) -> Self {
         let mut stage = Self::without_worker_on(engine).await;
         let policy = more(stage.policy());
@@ -113,7 +113,7 @@ impl Stage {
         stage
     }
 
-    /// A daemon and a control node.
+    /// Starts only a daemon and a control node.
     pub(crate) async fn without_worker() -> Self {
         Self::without_worker_on(Engine::Docker).await
     }
@@ -128,59 +128,59 @@ impl Stage {
         Self { cluster, listener, daemon }
     }
 
-    /// Allows the image, and archives of it.
+    /// Returns the default policy, which allows running the test image and loading archives.
     pub(crate) fn policy(&self) -> Policy {
         Policy::new(self.daemon.socket()).allow_image("busybox").allow_archives(64 << 20)
     }
 
-    /// The worker.
+    /// Returns a handle to the worker.
     pub(crate) fn worker(&self) -> WorkerHandle {
         self.cluster.controls().next().unwrap().worker(NodeId::new(WORKER).unwrap())
     }
 
-    /// Sends the image.
+    /// Loads the test image on the worker.
     pub(crate) async fn load_image(&self) {
         let archive = archive(&image("first"), &[IMAGE]);
         let loaded = soon("the image is loaded", load_bytes(&self.worker(), archive)).await.unwrap();
         assert_eq!(loaded, [format!("docker.io/library/{IMAGE}")]);
     }
 
-    /// Starts a container.
+    /// Starts a container on the worker.
     pub(crate) async fn run(&self, container: Run) -> Container {
         soon("a container starts", run(&self.worker(), container)).await.unwrap()
     }
 
-    /// Starts a shell with this script.
+    /// Starts a container that runs a shell script.
     pub(crate) async fn shell(&self, script: &str) -> Container {
         self.run(shell(script)).await
     }
 
-    /// Waits until it has written `ready`.
+    /// Waits until the container has printed `ready`.
     pub(crate) async fn ready(&self, container: &Container) {
         self.listener.wait_text(container, Stream::Stdout, "ready\n").await;
     }
 
-    /// Runs a container to its end.
+    /// Runs a container until it exits.
     pub(crate) async fn finish(&self, container: Run) -> Finished {
         let container = self.run(container).await;
-        soon("the container ends", container.finished()).await.unwrap()
+        soon("the container exits", container.finished()).await.unwrap()
     }
 
-    /// Stops all, and looks whether something is left.
+    /// Asserts that no container is left, and shuts the cluster down.
     pub(crate) async fn end(self) {
         assert_eq!(self.daemon.containers(), Vec::<String>::new());
         self.cluster.shutdown().await;
     }
 }
 
-/// A shell with this script.
+/// Returns a request to run a shell script in the test image.
 pub(crate) fn shell(script: &str) -> Run {
     Run::new(IMAGE).command(["sh", "-c", script])
 }
 
-/// A script that handles signals, and says when it does.
+/// A script that prints `ready`, and on SIGTERM or SIGUSR1 prints `caught` and exits with 5.
 pub(crate) const PATIENT: &str =
     "trap 'echo caught; exit 5' TERM USR1; echo ready; while :; do sleep 0.05; done";
 
-/// A script that takes no order to stop.
+/// A script that prints `ready` and ignores SIGTERM.
 pub(crate) const DEAF: &str = "trap '' TERM; echo ready; while :; do sleep 0.05; done";

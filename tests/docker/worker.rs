@@ -1,4 +1,4 @@
-//! A worker that runs containers, as a process of its own: so that it can be killed without a word.
+//! A worker that runs containers, in a separate process so that tests can kill it.
 //!
 //! Arguments: the cluster's secret, a control node's address, the worker's name, the daemon's socket, and `remove` or `report`.
 
@@ -13,7 +13,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [secret, address, name, socket, on_orphans] = arguments.as_slice() else {
-        return Err("secret, address, name, socket, and `remove` or `report`".into());
+        return Err("usage: container-worker SECRET ADDRESS NAME SOCKET remove|report".into());
     };
     let secret: Secret = secret.parse()?;
     let address: SocketAddr = address.parse()?;
@@ -37,5 +37,5 @@ fn main() -> Result<(), Box<dyn Error>> {
 
 #[cfg(not(unix))]
 fn main() -> Result<(), Box<dyn Error>> {
-    Err("containers run on Unix only".into())
+    Err("containers are only supported on Unix".into())
 }

@@ -1,4 +1,4 @@
-//! A cluster of which every replaceable part is replaced.
+//! Runs a cluster in which every pluggable component is replaced.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use facade::{
 use phalanx::{Control, Environment, Requirements, Secret, SystemEntropy, TokioSpawn, Worker};
 use tokio::time::{sleep, timeout};
 
-/// Far longer than it takes.
+/// The test's timeout, which is far longer than it needs.
 const DEADLINE: Duration = Duration::from_secs(30);
 
 fn environment(sockets: &Sockets, census: &Census) -> std::io::Result<Environment> {
@@ -50,7 +50,7 @@ async fn a_cluster_runs_on_implementations_that_know_the_facade() -> Result<(), 
         control.wait_for_workers(&Requirements::default(), 2).await?;
         assert_eq!(control.worker(worker.id()).request::<Double>(21).await?, 42);
         assert_eq!(control.run::<Double>(4).await?, 8);
-        // Of a task that runs anywhere each part of the way has a span.
+        // A task that may run on any worker has a span for each step of its path.
         while heard.all() != [4, 8] || spans.ended().len() < 5 {
             sleep(Duration::from_millis(10)).await;
         }

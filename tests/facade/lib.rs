@@ -1,5 +1,5 @@
-//! Each trait that the facade exports, implemented in a package that depends on the facade alone. What a signature names and the facade
-//! does not export, cannot be written here.
+//! Implements every trait that `phalanx` exports, in a package that depends on no other Phalanx crate. This
+//! fails to compile if a signature uses a type that `phalanx` does not export.
 //!
 //! `alone.rs` runs a cluster on these implementations.
 

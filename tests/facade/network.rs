@@ -1,4 +1,4 @@
-//! The network: the system's sockets, behind implementations of our own.
+//! A custom network that wraps the system's sockets.
 
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, SocketAddr};
@@ -11,14 +11,14 @@ use phalanx::seams::{
     ByteStream, Connecting, Network, Received, Tcp, TcpListener, Transmit, UdpSocket, Unreachable, Writable,
 };
 
-/// Counts the datagrams that its sockets send.
+/// A [`Network`] that counts the datagrams that its sockets send.
 #[derive(Clone, Default)]
 pub struct Sockets {
     sent: Arc<AtomicU64>,
 }
 
 impl Sockets {
-    /// How many calls have sent something.
+    /// Returns the number of send calls so far.
     #[must_use]
     pub fn sent(&self) -> u64 {
         self.sent.load(Ordering::Relaxed)

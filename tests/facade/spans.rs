@@ -1,4 +1,4 @@
-//! The spans of calls, for a program that records them by itself.
+//! A custom tracer that records the spans of calls.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use phalanx::TraceParent;
 use phalanx::seams::{Span, SpanInfo, SpanKind, Tracer};
 
-/// Keeps the kinds of the spans that it has seen the end of.
+/// A [`Tracer`] that records the kinds of the spans that have ended.
 #[derive(Clone, Default)]
 pub struct Spans(Arc<Mutex<Seen>>);
 
@@ -17,7 +17,7 @@ struct Seen {
 }
 
 impl Spans {
-    /// The kinds that have ended.
+    /// Returns the kinds of the spans that have ended.
     #[must_use]
     pub fn ended(&self) -> BTreeSet<SpanKind> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).ended.clone()

@@ -1,4 +1,4 @@
-//! A job class and both its halves.
+//! A job class with its worker handler and its event handler.
 
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -7,7 +7,7 @@ use phalanx::{
     EventContext, EventHandler, JobClass, JobHandler, Kept, Nothing, RequestContext, TaskContext, TaskError,
 };
 
-/// Doubles numbers.
+/// A job class that doubles numbers.
 #[derive(Debug, Clone)]
 pub struct Double;
 
@@ -24,7 +24,7 @@ impl JobClass for Double {
     type Error = String;
 }
 
-/// The worker's half.
+/// The worker's handler for [`Double`].
 pub struct Doubler;
 
 impl JobHandler<Double> for Doubler {
@@ -42,12 +42,12 @@ impl JobHandler<Double> for Doubler {
     }
 }
 
-/// The control node's half: what it has heard.
+/// An event handler that records the events and outputs of [`Double`] tasks.
 #[derive(Clone, Default)]
 pub struct Heard(Arc<Mutex<Vec<u64>>>);
 
 impl Heard {
-    /// The events, and the outputs, in their order.
+    /// Returns the recorded events and outputs in the order of their arrival.
     #[must_use]
     pub fn all(&self) -> Vec<u64> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()

@@ -1,4 +1,5 @@
-//! What else a node takes from outside.
+//! Custom implementations of a node's other dependencies: DNS, discovery, storage, threads, entropy, clock,
+//! load meter and observer.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -11,7 +12,7 @@ use phalanx::seams::{
 };
 use phalanx::{Boot, SystemEntropy, SystemWallClock, TokioSpawn};
 
-/// Knows one name.
+/// A [`Resolver`] that resolves only `here.test`.
 pub struct Names;
 
 impl Resolver for Names {
@@ -37,9 +38,9 @@ impl Resolver for Names {
     }
 }
 
-/// Finds the control node at a port of the host that [`Names`] knows.
+/// A discovery strategy that finds the control node on the host that [`FixedResolver`] resolves.
 pub struct Peers(
-    /// Its port.
+    /// The control node's port.
     pub u16,
 );
 
@@ -69,7 +70,7 @@ impl Discover for Peers {
     }
 }
 
-/// Keeps values in memory.
+/// A [`Store`] that keeps its values in memory.
 #[derive(Default)]
 pub struct Shelf(Mutex<BTreeMap<String, Vec<u8>>>);
 
@@ -84,9 +85,9 @@ impl Store for Shelf {
     }
 }
 
-/// Starts work on the usual threads.
+/// A [`Spawn`] implementation that delegates to the default one.
 pub struct Threads(
-    /// Them.
+    /// The default spawner.
     pub TokioSpawn,
 );
 
@@ -104,9 +105,9 @@ impl Spawn for Threads {
     }
 }
 
-/// The system's random bits.
+/// An [`Entropy`] source that delegates to the system's.
 pub struct Bits(
-    /// Them.
+    /// The system's entropy source.
     pub SystemEntropy,
 );
 
@@ -116,7 +117,7 @@ impl Entropy for Bits {
     }
 }
 
-/// An hour ahead.
+/// A [`WallClock`] that is an hour ahead of the system's.
 pub struct Clock;
 
 impl WallClock for Clock {
@@ -125,7 +126,7 @@ impl WallClock for Clock {
     }
 }
 
-/// A machine that is half full.
+/// A [`Meter`] that always reports 50 % CPU use.
 pub struct Load;
 
 impl Meter for Load {
@@ -134,12 +135,12 @@ impl Meter for Load {
     }
 }
 
-/// Notes who owns a worker.
+/// An [`Observer`] that records each control node that is granted ownership of a worker.
 #[derive(Clone, Default)]
 pub struct Census(Arc<Mutex<Vec<Boot>>>);
 
 impl Census {
-    /// The owners, in their order.
+    /// Returns the recorded owners, oldest first.
     #[must_use]
     pub fn owners(&self) -> Vec<Boot> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()

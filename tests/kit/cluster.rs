@@ -1,4 +1,4 @@
-//! A cluster in one process: each node with a socket, a runtime and a store of its own.
+//! An in-process cluster in which each node has its own socket, runtime and store.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -15,26 +15,26 @@ use crate::probe::{Probe, Prober};
 use crate::record::{Record, Recorder};
 use crate::wait::{until, within};
 
-/// The name of every cluster here. The secrets differ, and so do the ports.
+/// The name of every test cluster. Clusters differ in their secrets and ports.
 pub const CLUSTER_NAME: &str = "scenario";
 
-/// Where nodes listen that come back to the same port. Where the whole of 127.0.0.0/8 is this machine, nobody else asks for
-/// free ports of this address, so that none is taken between the two runs.
+/// The listen address for nodes that restart on the same port. On Linux, all of 127.0.0.0/8 is loopback and
+/// nothing else binds this address, so the port stays free during the restart.
 pub const OWN_ADDRESS: &str = if cfg!(target_os = "linux") { "127.0.77.1:0" } else { "127.0.0.1:0" };
 
-/// How long a cluster may take to stop: a control node has a minute to give its workers away.
+/// How long a cluster may take to shut down. A control node has up to a minute to hand over its workers.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(120);
 
-/// How long the roster settles here before workers move.
+/// How long the roster must be stable before workers are rebalanced.
 const SETTLE: Duration = Duration::from_secs(1);
 
-/// A cluster.
+/// A test cluster of control nodes and workers in this process.
 pub struct Cluster {
-    /// Its secret.
+    /// The cluster's secret.
     pub secret: Secret,
-    /// What its control nodes have heard.
+    /// The task events that the control nodes have handled.
     pub record: Record,
-    /// What its workers have begun.
+    /// The requests and tasks that the workers have started.
     pub ledger: Ledger,
     config: Config,
     controls: BTreeMap<String, Control>,
@@ -42,12 +42,12 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts control nodes and workers of these names, and waits until they have formed a cluster.
+    /// Starts control nodes and workers with the given names, and waits until they have formed a cluster.
     pub async fn start(controls: &[&str], workers: &[&str]) -> Self {
         Self::start_with(Self::config(), controls, workers).await
     }
 
-    /// The configuration of the nodes here: the default one, but that they settle sooner.
+    /// Returns the default node configuration, with a shorter settle time.
     #[must_use]
     pub fn config() -> Config {
         let mut config = Config::default();
@@ -55,7 +55,7 @@ impl Cluster {
         config
     }
 
-    /// The same with other timing or caps on every node.
+    /// Like [`Self::start`], but with a custom configuration for every node.
     pub async fn start_with(config: Config, controls: &[&str], workers: &[&str]) -> Self {
         Logs::get();
         let mut cluster = Self {
@@ -68,7 +68,7 @@ impl Cluster {
         };
         for name in controls {
             let builder = cluster.control_builder(name).expected_controls(controls.len());
-            cluster.adopt_control(builder.start().await.expect("a control node on loopback starts"));
+            cluster.adopt_control(builder.start().await.expect("a control node should start on loopback"));
         }
         cluster.control_nodes_formed().await;
         for name in workers {
@@ -78,13 +78,13 @@ impl Cluster {
         cluster
     }
 
-    /// Where control nodes of this cluster are.
+    /// Returns the addresses of the control nodes.
     #[must_use]
     pub fn addresses(&self) -> Vec<SocketAddr> {
         self.controls.values().map(Control::local_addr).collect()
     }
 
-    /// The builder of one more control node.
+    /// Returns a builder for an additional control node.
     pub fn control_builder(&self, name: &str) -> ControlBuilder {
         Control::builder(CLUSTER_NAME, &self.secret)
             .id(name)
@@ -95,7 +95,7 @@ impl Cluster {
             .events::<Probe>(Recorder::new(name, &self.record))
     }
 
-    /// The builder of one more worker. It has a worker's part of the secret only.
+    /// Returns a builder for an additional worker, which gets only the worker credential.
     pub fn worker_builder(&self, name: &str) -> WorkerBuilder {
         Worker::builder(CLUSTER_NAME, self.secret.worker_credential())
             .id(name)
@@ -105,93 +105,92 @@ impl Cluster {
             .job::<Probe>(Prober::new(&self.ledger))
     }
 
-    /// Starts one more control node. It is there at once, and part of the cluster a little later.
+    /// Starts an additional control node, without waiting for it to join.
     pub async fn add_control(&mut self, name: &str) {
-        let control = self.control_builder(name).start().await.expect("a control node on loopback starts");
+        let control =
+            self.control_builder(name).start().await.expect("a control node should start on loopback");
         self.adopt_control(control);
     }
 
-    /// Takes in a control node that the scenario has built itself.
+    /// Adds a control node that the test has started itself.
     pub fn adopt_control(&mut self, control: Control) {
         self.controls.insert(control.id().to_string(), control);
     }
 
-    /// Starts one more worker, or a new boot of one that was taken out before.
+    /// Starts an additional worker, or restarts one that was removed with [`Self::take_worker`].
     pub async fn add_worker(&mut self, name: &str) {
-        let worker = self.worker_builder(name).start().await.expect("a worker on loopback starts");
+        let worker = self.worker_builder(name).start().await.expect("a worker should start on loopback");
         self.adopt_worker(worker);
     }
 
-    /// Takes in a worker that the scenario has built itself.
+    /// Adds a worker that the test has started itself.
     pub fn adopt_worker(&mut self, worker: Worker) {
         self.workers.insert(worker.id().to_string(), worker);
     }
 
-    /// The control node of this name.
+    /// Returns the control node called `name`.
     #[must_use]
     pub fn control(&self, name: &str) -> &Control {
-        self.controls.get(name).unwrap_or_else(|| panic!("the scenario has started no control node {name}"))
+        self.controls.get(name).unwrap_or_else(|| panic!("the cluster has no control node {name}"))
     }
 
-    /// The worker of this name.
+    /// Returns the worker called `name`.
     #[must_use]
     pub fn worker(&self, name: &str) -> &Worker {
-        self.workers.get(name).unwrap_or_else(|| panic!("the scenario has started no worker {name}"))
+        self.workers.get(name).unwrap_or_else(|| panic!("the cluster has no worker {name}"))
     }
 
-    /// Takes a control node out of this value; dropping it is as near to a crash as one process allows.
+    /// Removes a control node from the fixture and returns it. Dropping it simulates a crash.
     pub fn take_control(&mut self, name: &str) -> Control {
-        self.controls
-            .remove(name)
-            .unwrap_or_else(|| panic!("the scenario has started no control node {name}"))
+        self.controls.remove(name).unwrap_or_else(|| panic!("the cluster has no control node {name}"))
     }
 
-    /// Takes a worker out of this value.
+    /// Removes a worker from the fixture and returns it.
     pub fn take_worker(&mut self, name: &str) -> Worker {
-        self.workers.remove(name).unwrap_or_else(|| panic!("the scenario has started no worker {name}"))
+        self.workers.remove(name).unwrap_or_else(|| panic!("the cluster has no worker {name}"))
     }
 
-    /// All control nodes.
+    /// Returns all control nodes.
     pub fn controls(&self) -> impl Iterator<Item = &Control> {
         self.controls.values()
     }
 
-    /// All workers, without those that control nodes are.
+    /// Returns all workers, excluding control nodes.
     pub fn workers(&self) -> impl Iterator<Item = &Worker> {
         self.workers.values()
     }
 
-    /// A worker, asked through a control node. Both by their names.
+    /// Returns a handle for calling `worker` through the control node `control`.
     #[must_use]
     pub fn through(&self, control: &str, worker: &str) -> WorkerHandle {
         self.control(control).worker(id(worker))
     }
 
-    /// The name of the control node that should own a worker, as the first of them sees it.
+    /// Returns the name of a worker's acting owner, according to the first control node.
     #[must_use]
     pub fn ring_owner(&self, worker: &str) -> String {
-        let control = self.controls.values().next().expect("a cluster has a control node");
+        let control = self.controls.values().next().expect("the cluster should have a control node");
         let owner = control.ownership().borrow().acting_owner(&id(worker));
-        owner.expect("a cluster that has formed has owners").to_string()
+        owner.expect("every worker should have an owner once the cluster has formed").to_string()
     }
 
-    /// The name of a control node that does not own a worker.
+    /// Returns the name of a control node that does not own `worker`.
     #[must_use]
     pub fn bystander(&self, worker: &str) -> String {
         let owner = self.ring_owner(worker);
         let other = self.controls.keys().find(|name| **name != owner);
-        other.expect("the scenario has two control nodes").clone()
+        other.expect("the cluster should have two control nodes").clone()
     }
 
-    /// The names of two control nodes by which a worker can be asked: its owner, and another one.
+    /// Returns the names of a worker's owner and of another control node, for direct and forwarded calls.
     #[must_use]
     pub fn both_ways(&self, worker: &str) -> [String; 2] {
         [self.ring_owner(worker), self.bystander(worker)]
     }
 
-    /// Waits until the control nodes see each other active and alive, and nobody else.
+    /// Waits until each control node sees exactly this cluster's control nodes as active and alive.
     pub async fn control_nodes_formed(&self) {
-        until("the control nodes form", async || {
+        until("the control nodes form a cluster", async || {
             self.controls.values().all(|control| self.sees_all(control))
         })
         .await;
@@ -204,15 +203,15 @@ impl Cluster {
         alive == self.controls.len() && active.iter().eq(self.controls.keys())
     }
 
-    /// Waits until every worker, control nodes among them, has its proxy where every control node computes it.
+    /// Waits until the control nodes have formed a cluster and every node is hosted by its owner.
     pub async fn formed(&self) {
         self.control_nodes_formed().await;
         self.settled().await;
     }
 
-    /// Waits until every worker has its proxy at its acting owner, on which all control nodes agree.
+    /// Waits until all control nodes agree on each node's acting owner, and that owner hosts the node.
     pub async fn settled(&self) {
-        until("every worker is at its owner", async || {
+        until("every worker is hosted by its owner", async || {
             for name in self.controls.keys().chain(self.workers.keys()) {
                 if !self.is_at_owner(name).await {
                     return false;
@@ -236,7 +235,7 @@ impl Cluster {
         hosted && there
     }
 
-    /// Stops every node, side by side, and checks that none of them broke the protocol.
+    /// Shuts all nodes down, workers first, and asserts that none violated the protocol.
     pub async fn shutdown(self) {
         let Self { controls, workers, .. } = self;
         let workers: Vec<Worker> = workers.into_values().collect();
@@ -250,7 +249,7 @@ impl Cluster {
     }
 }
 
-/// Checks that no line of the log says of these nodes, or of one without a name, that it broke the protocol.
+/// Asserts that no log line reports a protocol violation by one of `nodes` or by an unnamed node.
 fn assert_no_violation<'a>(nodes: impl Iterator<Item = &'a NodeId>) {
     let mut broken = Logs::get().with(&["breaks the protocol"]);
     broken.extend(Logs::get().with(&["opened a stream it must not"]));
@@ -263,5 +262,5 @@ fn assert_no_violation<'a>(nodes: impl Iterator<Item = &'a NodeId>) {
 }
 
 fn id(name: &str) -> NodeId {
-    name.parse().expect("the scenario's names are valid")
+    name.parse().expect("node names in tests should be valid")
 }

@@ -1,4 +1,4 @@
-//! What workers have begun, and what was taken from them before they had ended.
+//! Tracks the work that workers have started, and the work that was cancelled before it finished.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,12 +13,12 @@ struct Books {
     dropped: BTreeSet<u64>,
 }
 
-/// The requests and tasks that workers have begun, by the number that the scenario gave them. Cheap to clone; all workers
-/// of a cluster write into one.
+/// The requests and tasks that workers have started, keyed by a number that the test assigns. Clones share
+/// their state, and all workers of a cluster write to the same ledger.
 #[derive(Debug, Clone, Default)]
 pub struct Ledger(watch::Sender<Books>);
 
-/// Held by work that has not ended; writes into the ledger when it is dropped with the work.
+/// A guard for running work. Dropping it before `finish` records the work as dropped.
 #[derive(Debug)]
 pub(crate) struct Unfinished {
     ledger: Ledger,
@@ -32,7 +32,7 @@ impl Ledger {
         Unfinished { ledger: self.clone(), number, finished: false }
     }
 
-    /// A number that no other work of the cluster has.
+    /// Returns a work number that is unique in the cluster.
     #[must_use]
     pub fn number(&self) -> u64 {
         let mut number = 0;
@@ -43,33 +43,33 @@ impl Ledger {
         number
     }
 
-    /// How often the work of this number has begun.
+    /// Returns how many times the work with this number was started.
     #[must_use]
     pub fn begun(&self, number: u64) -> u32 {
         self.0.borrow().begun.get(&number).copied().unwrap_or_default()
     }
 
-    /// Whether the work of this number was dropped before it had ended.
+    /// Returns whether the work with this number was dropped before it finished.
     #[must_use]
     pub fn was_dropped(&self, number: u64) -> bool {
         self.0.borrow().dropped.contains(&number)
     }
 
-    /// The numbers of all work that has begun more than once.
+    /// Returns the numbers of all work that was started more than once.
     #[must_use]
     pub fn begun_twice(&self) -> Vec<u64> {
         let books = self.0.borrow();
         books.begun.iter().filter(|(_, times)| **times > 1).map(|(number, _)| *number).collect()
     }
 
-    /// Waits until the work of this number has begun.
+    /// Waits until the work with this number has started.
     pub async fn wait_begun(&self, number: u64) {
         let mut books = self.0.subscribe();
         let begun = books.wait_for(|books| books.begun.contains_key(&number));
-        let _ = soon(&format!("work {number} begins"), begun).await;
+        let _ = soon(&format!("work {number} starts"), begun).await;
     }
 
-    /// Waits until the work of this number has been dropped.
+    /// Waits until the work with this number has been dropped.
     pub async fn wait_dropped(&self, number: u64) {
         let mut books = self.0.subscribe();
         let dropped = books.wait_for(|books| books.dropped.contains(&number));

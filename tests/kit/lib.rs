@@ -1,8 +1,9 @@
-//! What the scenarios share: whole clusters in one process, on real sockets, and a job class that does as it is told.
+//! Shared test fixtures: in-process clusters on real sockets, and a job class whose behavior the test
+//! controls.
 //!
-//! A scenario starts a [`Cluster`], gives its workers work of the class [`Probe`], and looks at what came of it: in the
-//! answers, in the [`Record`] of all events that control nodes have handled, and in the [`Ledger`] of all requests that
-//! workers have begun. It waits for conditions, each with a deadline, and never for time to pass.
+//! A test starts a [`Cluster`] and sends its workers [`Probe`] requests and tasks. It then checks the
+//! responses, the [`Record`] of events that control nodes handled, and the [`Ledger`] of work that workers
+//! started. Tests wait for conditions with a deadline instead of sleeping.
 
 mod cluster;
 mod ledger;

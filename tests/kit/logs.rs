@@ -1,4 +1,4 @@
-//! What was logged, at warning or above, by every node of this process.
+//! Captures the warnings and errors that all nodes in this process log.
 
 use std::io::{self, Write};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -6,17 +6,18 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::MakeWriter;
 
-/// How many bytes of log are kept: more than all scenarios together write.
+/// The maximum size of the captured log, which exceeds the output of all tests together.
 const BYTES_MAX: usize = 8 << 20;
 
-/// The log of this process. Scenarios run side by side, so that each looks for the names of its own nodes.
+/// The captured log of this process. Tests run in parallel, so each must filter by the names of its own
+/// nodes.
 #[derive(Debug, Clone, Default)]
 pub struct Logs(Arc<Mutex<Vec<u8>>>);
 
 static LOGS: OnceLock<Logs> = OnceLock::new();
 
 impl Logs {
-    /// The log; the first call begins it.
+    /// Returns the log. The first call installs the subscriber that captures it.
     pub fn get() -> Self {
         let begin = || {
             let logs = Self::default();
@@ -25,21 +26,21 @@ impl Logs {
                 .with_ansi(false)
                 .with_writer(logs.clone())
                 .finish();
-            // Whoever has set another one before does without these lines.
+            // If another subscriber is already installed, nothing is captured.
             let _ = tracing::subscriber::set_global_default(subscriber);
             logs
         };
         LOGS.get_or_init(begin).clone()
     }
 
-    /// All lines so far.
+    /// Returns all lines logged so far.
     #[must_use]
     pub fn lines(&self) -> Vec<String> {
         let bytes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         String::from_utf8_lossy(&bytes).lines().map(str::to_owned).collect()
     }
 
-    /// The lines so far that hold all of these texts.
+    /// Returns the lines that contain all of `texts`.
     #[must_use]
     pub fn with(&self, texts: &[&str]) -> Vec<String> {
         self.lines().into_iter().filter(|line| texts.iter().all(|text| line.contains(text))).collect()

@@ -1,4 +1,4 @@
-//! A job class that does as it is told: well, badly, slowly, or not at all.
+//! A job class whose input selects its behavior: succeed, fail, block or hang.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -18,70 +18,73 @@ use serde::{Deserialize, Serialize};
 
 use crate::ledger::{Ledger, Unfinished};
 
-/// The contract.
+/// The job class that most tests use.
 #[derive(Debug)]
 pub struct Probe;
 
-/// What a worker can be asked. The numbers are the scenario's own names of its requests, for the [`Ledger`].
+/// A request to a [`Probe`] worker. The first number of `Echo`, `Hang` and `Block` identifies the request in
+/// the [`Ledger`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Ask {
-    /// Say this back.
+    /// Responds with the given text.
     Echo(u64, String),
-    /// Fail with this text.
+    /// Fails with the given text.
     Fail(String),
-    /// Panic with this text.
+    /// Panics with the given text.
     Panic(String),
-    /// Never answer.
+    /// Never responds.
     Hang(u64),
-    /// Block the thread for so many milliseconds, then answer.
+    /// Blocks the thread for the given milliseconds (the second number), then responds.
     Block(u64, u64),
 }
 
-/// A worker's answer.
+/// The response to a [`ProbeRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answer {
-    /// Who answers.
+    /// The worker that responded.
     pub worker: NodeId,
-    /// What was asked to be said.
+    /// The echoed text.
     pub text: String,
 }
 
-/// What a task can be.
+/// The behavior of a [`Probe`] task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Work {
-    /// Say the numbers from 1 to this one, then end.
+    /// Emits the numbers from 1 to the given one, then ends.
     Count(u64),
-    /// Say a number every so many milliseconds until told to finish.
+    /// Emits the next number at the given interval in milliseconds, until it gets a `Finish` command.
     Tick(u64),
-    /// Do what the commands say, take transfers, and send what is [`Wanted`], until told to finish. What it is told to stop it takes as an order.
+    /// Handles commands, receives transfers and serves each [`FetchMode`], until it gets a `Finish` command
+    /// or a stop signal.
     Listen,
-    /// Say how the worker is whenever that changes, and stop when told to.
+    /// Emits each change of the worker's status, until it gets a stop signal.
     Watch,
-    /// Take neither commands nor the order to stop.
+    /// Ignores commands and stop signals. The number identifies the task in the [`Ledger`].
     Deaf(u64),
-    /// Take the first transfer, and let go of it after its first chunk.
+    /// Drops the first transfer after its first chunk, then behaves like `Listen`.
     Reject,
-    /// Fail with this text.
+    /// Fails with the given text.
     Fail(String),
-    /// Panic with this text.
+    /// Panics with the given text.
     Panic(String),
 }
 
-/// What can be got from a task that listens: the first so many bytes of [`content`].
+/// How a [`Work::Listen`] task serves a fetch. Each variant first sends the given number of bytes of
+/// [`content`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Wanted {
-    /// All of them.
+    /// Completes the transfer after sending the bytes.
     Whole(u64),
-    /// Them, and then the source fails.
+    /// Fails the transfer after sending the bytes.
     Failing(u64),
-    /// Them, and then the task lets go.
+    /// Drops the transfer after sending the bytes.
     Dropped(u64),
-    /// Them, and then a byte now and then, for ever.
+    /// Keeps sending a byte every 20 ms, and never completes the transfer.
     Stuck(u64),
 }
 
 impl Wanted {
-    /// What the task is told.
+    /// Encodes this mode as the note of a fetch.
     #[must_use]
     pub fn note(&self) -> Bytes {
         let (tag, length) = match self {
@@ -106,7 +109,8 @@ impl Wanted {
     }
 }
 
-/// Bytes from a place on that repeat with no power of two, so that no chunk is like another.
+/// Returns `length` bytes of test data, starting at offset `from`. The pattern's period is 251, so that
+/// chunks with power-of-two sizes differ.
 #[must_use]
 pub fn content(from: u64, length: usize) -> Vec<u8> {
     let round: Vec<u8> = (0..=250).collect();
@@ -117,43 +121,43 @@ pub fn content(from: u64, length: usize) -> Vec<u8> {
     bytes
 }
 
-/// What a running task can be told.
+/// A command for a running [`Probe`] task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Knob {
-    /// Note this number. The answer is how many were noted.
+    /// Records a number, and replies with the count of recorded numbers.
     Note(u64),
-    /// Say the numbers up to so many.
+    /// Emits the next numbers, up to the given one.
     Say(u64),
-    /// The answer is how many bytes the task has given away so far.
+    /// Replies with the number of bytes that the task has sent in fetches so far.
     Given,
-    /// Fail this command.
+    /// Fails the command with the given text.
     Refuse(String),
-    /// End well. The output is what was noted.
+    /// Ends the task successfully, with the recorded numbers as its output.
     Finish,
 }
 
-/// What a task says.
+/// An event that a [`Probe`] task emits.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Said {
-    /// The next number, from 1.
+    /// The next number of a sequence that starts at 1.
     Number(u64),
-    /// A transfer has come as a whole; this is the task's own count and hash of it.
+    /// A transfer completed. The fields hold the byte count and hash on the task's side.
     Received {
-        /// How many bytes came.
+        /// The number of bytes transferred.
         bytes: u64,
-        /// The hash of the chunks, in their order.
+        /// The BLAKE3 hash of the transferred bytes.
         blake3: [u8; 32],
     },
-    /// A transfer was not whole, and why.
+    /// A transfer failed, with the reason.
     Broken(String),
-    /// The worker is so now.
+    /// The worker's status changed to this value.
     Is(NodeStatus),
 }
 
-/// What can go wrong.
+/// The error type of [`Probe`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Oops(
-    /// In words.
+    /// The error message.
     pub String,
 );
 
@@ -170,14 +174,14 @@ impl JobClass for Probe {
     type Error = Oops;
 }
 
-/// The worker's half.
+/// The worker's handler for [`Probe`].
 #[derive(Debug, Clone, Default)]
 pub struct Prober {
     ledger: Ledger,
 }
 
 impl Prober {
-    /// Writes into this ledger.
+    /// Creates a handler that records its work in `ledger`.
     #[must_use]
     pub fn new(ledger: &Ledger) -> Self {
         Self { ledger: ledger.clone() }
@@ -245,7 +249,7 @@ struct Running<'a> {
 }
 
 impl Running<'_> {
-    /// Says the next numbers, up to `last`.
+    /// Emits the next numbers, up to `last`.
     async fn say(&mut self, last: u64) -> Result<(), Oops> {
         while self.said < last {
             self.said += 1;
@@ -311,7 +315,7 @@ impl Running<'_> {
     }
 }
 
-/// Takes a transfer to its end.
+/// Receives a transfer to its end, and returns the event that reports the outcome.
 async fn take(mut transfer: Transfer) -> Said {
     let mut hasher = blake3::Hasher::new();
     while let Some(chunk) = transfer.next().await {
@@ -323,18 +327,18 @@ async fn take(mut transfer: Transfer) -> Said {
     Said::Received { bytes: hasher.count(), blake3: *hasher.finalize().as_bytes() }
 }
 
-/// How many bytes are sent at a time: no round number of chunks.
+/// The number of bytes per send. It is deliberately not a multiple of the chunk size.
 const PIECE_BYTES: u64 = 300_000;
 
-/// Gives what is wanted, and says what became of it.
+/// Serves a fetch as its note specifies, and returns the event that reports the outcome.
 async fn give(mut transfer: OutgoingTransfer, given: Arc<AtomicU64>) -> Said {
     let wanted = Wanted::of(transfer.note());
     let Some(
         Wanted::Whole(length) | Wanted::Failing(length) | Wanted::Dropped(length) | Wanted::Stuck(length),
     ) = wanted
     else {
-        transfer.fail("nobody knows what that is").await;
-        return Said::Broken("a note that is none".to_owned());
+        transfer.fail("unknown fetch note").await;
+        return Said::Broken("invalid fetch note".to_owned());
     };
     let mut from = 0;
     while from < length {
@@ -360,7 +364,7 @@ async fn give(mut transfer: OutgoingTransfer, given: Arc<AtomicU64>) -> Said {
     Said::Broken(TransferError::Abandoned.to_string())
 }
 
-/// Sends a byte now and then, until nobody takes it.
+/// Sends a byte every 20 ms until the receiver goes away.
 async fn stuck(mut transfer: OutgoingTransfer) -> Said {
     loop {
         tokio::time::sleep(Duration::from_millis(20)).await;

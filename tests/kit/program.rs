@@ -1,25 +1,28 @@
-//! The program `phalanx`, as it was built along with the tests: cargo names a program only to the tests of its own package.
+//! Locates the `phalanx` binary that was built with the tests. Cargo provides a binary's path only to tests
+//! in the same package.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-/// Names the program to test instead of the one that cargo has built, such as one that is installed.
+/// The environment variable that selects another binary to test, such as an installed one.
 const CHOSEN: &str = "PHALANX_TEST_PROGRAM";
 
-/// Where the program is: two folders above the test, as cargo lays them out; or what `PHALANX_TEST_PROGRAM` says.
+/// Returns the path of the `phalanx` binary: `PHALANX_TEST_PROGRAM` if it is set, or else the binary in
+/// cargo's target directory.
 ///
 /// # Panics
-/// When it is not there, or older than what it is made of: a test of yesterday's program proves nothing.
+/// Panics if the binary is missing or older than one of its sources, because testing a stale binary would be
+/// misleading.
 #[must_use]
 pub fn program() -> PathBuf {
     if let Some(chosen) = std::env::var_os(CHOSEN) {
         return chosen.into();
     }
-    let test = std::env::current_exe().expect("a process knows its own program");
-    let folder = test.parent().and_then(Path::parent).expect("tests are in target/PROFILE/deps");
+    let test = std::env::current_exe().expect("the test executable's path should be available");
+    let folder = test.parent().and_then(Path::parent).expect("tests should be in target/PROFILE/deps");
     let program = folder.join("phalanx");
-    let advice = "build it first: cargo build -p phalanx-cli (cargo xtask test does)";
+    let advice = "build it first with `cargo build -p phalanx-cli`, or use `cargo xtask test`";
     let Some(built) = modified(&program) else { panic!("{} is missing; {advice}", program.display()) };
     let changed = sources(&program.with_extension("d"))
         .into_iter()
@@ -34,7 +37,8 @@ fn modified(path: &Path) -> Option<SystemTime> {
     fs::metadata(path).and_then(|metadata| metadata.modified()).ok()
 }
 
-/// What cargo says that a program is made of: `program: source source…`, spaces in names escaped.
+/// Parses a binary's sources from cargo's dep-info file, which has the form `binary: source source…` with
+/// spaces in paths escaped.
 fn sources(list: &Path) -> Vec<PathBuf> {
     let text = fs::read_to_string(list).unwrap_or_default();
     let Some((_, sources)) = text.trim().split_once(": ") else { return Vec::new() };

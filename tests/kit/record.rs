@@ -1,4 +1,4 @@
-//! What control nodes have heard of tasks, in the order in which they handled it.
+//! Records the task events that control nodes handle, in order.
 
 use std::ops::RangeInclusive;
 
@@ -8,48 +8,48 @@ use tokio::sync::watch;
 use crate::probe::{Oops, Probe, Said};
 use crate::wait::soon;
 
-/// What an entry is about.
+/// The event handler call that a [`RecordEntry`] describes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum What {
-    /// An event.
+    /// An event that the task emitted.
     Event(Said),
-    /// Events that will not come.
+    /// A range of events that were lost.
     Gap(RangeInclusive<u64>),
-    /// The end of the task.
+    /// The task's result.
     Ended(Result<String, TaskError<Oops>>),
 }
 
-/// One entry.
+/// One call of a control node's event handler.
 #[derive(Debug, Clone)]
 pub struct Seen {
-    /// Which control node has handled it.
+    /// The name of the control node that handled the entry.
     pub control: String,
-    /// The worker of the task.
+    /// The worker that runs the task.
     pub worker: NodeId,
-    /// The worker's boot.
+    /// The generation of the worker's boot.
     pub generation: Generation,
-    /// The task.
+    /// The task that the entry belongs to.
     pub task: TaskId,
-    /// The number of the event in its task.
+    /// The event's sequence number within its task.
     pub sequence: u64,
-    /// What the handler's own state said: how many entries of this task came before.
+    /// The number of earlier entries of this task, according to the handler's state.
     pub before: u64,
-    /// What it is.
+    /// The event, gap or result that was handled.
     pub what: What,
 }
 
-/// All that the control nodes of one cluster have handled. Cheap to clone.
+/// All entries that the control nodes of one cluster have handled. Clones share their state.
 #[derive(Debug, Clone, Default)]
 pub struct Record(watch::Sender<Vec<Seen>>);
 
 impl Record {
-    /// All entries of a task.
+    /// Returns all entries of a task.
     #[must_use]
     pub fn of(&self, task: &TaskId) -> Vec<Seen> {
         self.0.borrow().iter().filter(|seen| seen.task == *task).cloned().collect()
     }
 
-    /// The events of a task, without its end.
+    /// Returns a task's events, without gaps or its result.
     #[must_use]
     pub fn events(&self, task: &TaskId) -> Vec<Said> {
         let event = |seen: Seen| match seen.what {
@@ -59,14 +59,14 @@ impl Record {
         self.of(task).into_iter().filter_map(event).collect()
     }
 
-    /// Waits until the entries of a task are as they should be, and returns them.
+    /// Waits until a task's entries satisfy `holds`, and returns them.
     pub async fn wait_for(&self, what: &str, task: &TaskId, holds: impl Fn(&[Seen]) -> bool) -> Vec<Seen> {
         let mut changes = self.0.subscribe();
         let waiting = async {
             loop {
                 let entries: Vec<Seen> =
                     changes.borrow_and_update().iter().filter(|seen| seen.task == *task).cloned().collect();
-                // The sender lives as long as this value.
+                // `changed` cannot fail while `self` holds the sender.
                 if holds(&entries) || changes.changed().await.is_err() {
                     return entries;
                 }
@@ -75,7 +75,7 @@ impl Record {
         soon(what, waiting).await
     }
 
-    /// Waits until a task has so many events.
+    /// Waits until a task has at least `count` entries, and returns them.
     pub async fn wait_events(&self, task: &TaskId, count: usize) -> Vec<Seen> {
         self.wait_for(&format!("{count} events of {task}"), task, |seen| seen.len() >= count).await
     }
@@ -87,7 +87,7 @@ impl Record {
     }
 }
 
-/// The control node's half of the class: writes everything down.
+/// The event handler for [`Probe`], which appends every call to a [`Record`].
 #[derive(Debug, Clone)]
 pub struct Recorder {
     control: String,
@@ -95,7 +95,7 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// Writes what the control node of this name handles.
+    /// Creates a handler for the control node called `control`.
     #[must_use]
     pub fn new(control: &str, record: &Record) -> Self {
         Self { control: control.to_owned(), record: record.clone() }

@@ -1,4 +1,4 @@
-//! A stretch of network that can be cut and slowed down: passes datagrams on, but for those of whom it is told to drop.
+//! A UDP relay that simulates a faulty network. It can drop the traffic of chosen peers and delay datagrams.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,28 +10,29 @@ use tokio::net::UdpSocket;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-/// The longest datagram there is.
+/// The maximum size of a UDP datagram.
 const DATAGRAM_BYTES_MAX: usize = 1 << 16;
 
 #[derive(Default)]
 struct State {
-    /// Where the node is now; nowhere before it has started.
+    /// The node's current address, or `None` before it has started.
     target: Option<SocketAddr>,
     cut: BTreeSet<SocketAddr>,
-    /// How long each datagram from the node takes, one after the other.
+    /// The delay before each datagram from the node. Delays add up, because datagrams are forwarded one at a
+    /// time.
     pause: Duration,
 }
 
-/// A relay in front of one node, where all others reach it. Its address stays when the node starts anew.
+/// A relay through which all peers reach one node. Its address stays the same when the node restarts.
 pub struct Relay {
-    /// Where others reach the node.
+    /// The address at which peers reach the node.
     pub address: SocketAddr,
     state: Arc<Mutex<State>>,
     passing: JoinHandle<()>,
 }
 
 impl Relay {
-    /// Begins to pass on. It leads nowhere yet.
+    /// Starts a relay that has no target yet.
     pub async fn start() -> Self {
         let socket = Arc::new(UdpSocket::bind("127.0.0.1:0").await.unwrap());
         let state = Arc::new(Mutex::new(State::default()));
@@ -43,22 +44,22 @@ impl Relay {
         self.state.lock().unwrap()
     }
 
-    /// The node is here now.
+    /// Sets the node's address, to which datagrams are forwarded.
     pub fn lead_to(&self, target: SocketAddr) {
         self.state().target = Some(target);
     }
 
-    /// Nothing of or for whoever sends from this address gets through.
+    /// Drops all datagrams from and to the peer at `other`.
     pub fn cut(&self, other: SocketAddr) {
         self.state().cut.insert(other);
     }
 
-    /// What comes from the node gets through one datagram at a time, each after a pause.
+    /// Forwards the node's datagrams one at a time, each after `delay`.
     pub fn slow_down(&self, pause: Duration) {
         self.state().pause = pause;
     }
 
-    /// Everything gets through again.
+    /// Undoes all cuts.
     pub fn mend(&self) {
         self.state().cut.clear();
     }
@@ -70,12 +71,12 @@ impl Drop for Relay {
     }
 }
 
-/// Each sender gets a socket of its own on the other side, as behind a translator of addresses.
+/// Forwards datagrams to the node. Each peer gets its own outgoing socket, as behind a NAT.
 async fn pass(socket: Arc<UdpSocket>, state: Arc<Mutex<State>>) {
     let mut onward: BTreeMap<(SocketAddr, SocketAddr), (Arc<UdpSocket>, Back)> = BTreeMap::new();
     let mut datagram = vec![0; DATAGRAM_BYTES_MAX];
     loop {
-        // Whoever is gone says so by an error here, which concerns nobody else.
+        // An ICMP error from a peer that has gone must not affect the others.
         let Ok((bytes, from)) = socket.recv_from(&mut datagram).await else { continue };
         let target = {
             let state = state.lock().unwrap();
@@ -108,7 +109,7 @@ async fn back(from: Arc<UdpSocket>, to: Arc<UdpSocket>, address: SocketAddr, sta
     let mut datagram = vec![0; DATAGRAM_BYTES_MAX];
     loop {
         let Ok(bytes) = from.recv(&mut datagram).await else {
-            // Nobody listens there now.
+            // The node is not listening at the moment.
             tokio::task::yield_now().await;
             continue;
         };

@@ -1,4 +1,4 @@
-//! One cluster for all scenarios that break nothing: it costs as much to form as they take together.
+//! One cluster that all non-destructive tests share, because forming it takes as long as running them all.
 
 use std::sync::OnceLock;
 use std::sync::mpsc::sync_channel;
@@ -7,28 +7,29 @@ use tokio::runtime::Builder;
 
 use crate::cluster::Cluster;
 
-/// The names of its nodes.
+/// The names of the shared cluster's control nodes.
 const CONTROLS: [&str; 3] = ["shared-c1", "shared-c2", "shared-c3"];
 const WORKERS: [&str; 4] = ["shared-w1", "shared-w2", "shared-w3", "shared-w4"];
 
-/// A cluster of three control nodes, `shared-c1` to `shared-c3`, and four workers, `shared-w1` to `shared-w4`, that lives
-/// until the process ends. Others use it at the same time: take numbers from its ledger, and stop nothing.
+/// Returns a cluster of three control nodes (`shared-c1` to `shared-c3`) and four workers (`shared-w1` to
+/// `shared-w4`) that runs until the process exits. Other tests use it concurrently, so take work numbers from
+/// its ledger and do not stop any node.
 ///
 /// # Panics
-/// When it does not form in time.
+/// Panics if the cluster does not form in time.
 pub fn shared() -> &'static Cluster {
     static SHARED: OnceLock<Cluster> = OnceLock::new();
     SHARED.get_or_init(|| {
-        // Each scenario has a runtime that ends with it, so that this cluster needs one of its own.
+        // Each test's runtime ends with the test, so the shared cluster needs its own.
         let (sender, started) = sync_channel(1);
         let run = move || {
-            let runtime = Builder::new_multi_thread().enable_all().build().expect("a runtime starts");
+            let runtime = Builder::new_multi_thread().enable_all().build().expect("the runtime should start");
             let cluster = runtime.block_on(Cluster::start(&CONTROLS, &WORKERS));
             if sender.send(cluster).is_ok() {
                 runtime.block_on(std::future::pending::<()>());
             }
         };
         std::thread::spawn(run);
-        started.recv().expect("the shared cluster forms")
+        started.recv().expect("the shared cluster should form")
     })
 }

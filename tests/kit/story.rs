@@ -1,4 +1,4 @@
-//! A job class for stories over real processes: what every cluster is asked first.
+//! A simple job class for the end-to-end tests that run nodes as separate processes.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -7,33 +7,35 @@ use std::time::Duration;
 use phalanx::{JobClass, JobHandler, NodeStatus, RequestContext, Signal, TaskContext};
 use serde::{Deserialize, Serialize};
 
-/// The contract.
+/// The job class of the `stories` tests.
 #[derive(Debug)]
 pub struct Story;
 
-/// What a worker can be asked.
+/// A request to a [`Story`] worker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Question {
-    /// The sum of two numbers.
+    /// Responds with the sum of two numbers.
     Add(u64, u64),
-    /// Answer after so many milliseconds, and count that the request of this number has begun.
+    /// Records that the request with the first number has started, and responds after the second number of
+    /// milliseconds.
     Later(u64, u64),
-    /// How often the request of this number has begun.
+    /// Responds with how many times the request with this number has started.
     Begun(u64),
-    /// Fail with this text.
+    /// Fails with the given text.
     Fail(String),
-    /// Panic with this text.
+    /// Panics with the given text.
     Panic(String),
-    /// Block the thread for so many milliseconds.
+    /// Blocks the thread for the given milliseconds.
     Block(u64),
 }
 
-/// What a task does.
+/// The behavior of a [`Story`] task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Plot {
-    /// Adds the numbers that it is told, until zero or a stop; says what it hears of the worker's state.
+    /// Sums the numbers in its commands until it gets a zero or a stop signal. Emits each change of the
+    /// worker's status.
     Listen,
-    /// Panic with this text.
+    /// Panics with the given text.
     Panic(String),
 }
 
@@ -45,13 +47,13 @@ impl JobClass for Story {
     type Task = Plot;
     type Output = u64;
     type Command = u64;
-    /// The sum so far, and the last state of the worker that the task has heard of.
+    /// The sum so far, and the last worker status that the task has received.
     type CommandReply = (u64, Option<NodeStatus>);
     type Event = NodeStatus;
     type Error = String;
 }
 
-/// The worker's half.
+/// The worker's handler for [`Story`].
 #[derive(Debug, Default)]
 pub struct Teller {
     begun: Mutex<BTreeMap<u64, u64>>,

@@ -1,4 +1,4 @@
-//! Waiting: for a condition, with a deadline, and with words for the case that it does not come.
+//! Helpers that wait for a condition with a deadline, and panic with a description if it is not met.
 
 use std::future::Future;
 use std::time::Duration;
@@ -8,43 +8,46 @@ use tokio::time::{sleep, timeout};
 
 use crate::logs::Logs;
 
-/// How long a scenario waits for anything: far longer than a loaded machine needs, so that it ends only what hangs.
+/// The default timeout. It is far longer than a loaded machine needs, so it only catches hangs.
 pub const DEADLINE: Duration = Duration::from_secs(40);
 
-/// How often a condition is looked at that gives no notice of its changes.
+/// How often to poll a condition.
 const LOOK_INTERVAL: Duration = Duration::from_millis(15);
 
-/// How many of the last log lines a failure shows.
+/// The number of recent log lines shown on a timeout.
 const LINES_SHOWN: usize = 30;
 
-/// Waits for some work to end.
+/// Awaits `work` with the default timeout. `what` describes the wait in the panic message.
 ///
 /// # Panics
-/// When it has not after [`DEADLINE`], with the last lines of the log.
+/// Panics with the most recent log lines if `work` does not finish within [`DEADLINE`].
 pub fn soon<T>(what: &str, work: impl Future<Output = T>) -> impl Future<Output = T> {
-    // No future around a future: each would hold the work once more.
+    // Not an `async fn`, because each wrapping future would store another copy of `work`.
     within(DEADLINE, what, work)
 }
 
-/// Waits for some work to end that is much by itself, for so long at most.
+/// Awaits `work` with a custom timeout, for work that takes long.
 ///
 /// # Panics
-/// As [`soon`].
+/// Panics with the most recent log lines if `work` does not finish within `deadline`.
 pub async fn within<T>(deadline: Duration, what: &str, work: impl Future<Output = T>) -> T {
     match timeout(deadline, work).await {
         Ok(done) => done,
         Err(_) => {
             let lines = Logs::get().lines();
             let from = lines.len().saturating_sub(LINES_SHOWN);
-            panic!("waited {deadline:?} for this: {what}; the last warnings:\n{}", lines[from..].join("\n"));
+            panic!(
+                "timed out after {deadline:?} waiting for: {what}; recent warnings:\n{}",
+                lines[from..].join("\n")
+            );
         }
     }
 }
 
-/// Waits until a condition holds.
+/// Polls `holds` until it returns `true`.
 ///
 /// # Panics
-/// As [`soon`].
+/// Panics if the condition does not hold within [`DEADLINE`].
 pub async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     let looking = async {
         while !holds().await {
@@ -54,10 +57,10 @@ pub async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     soon(what, looking).await;
 }
 
-/// Tries something until it gives a value.
+/// Repeats `attempt` until it returns `Some`, and returns the value.
 ///
 /// # Panics
-/// As [`soon`].
+/// Panics if no attempt succeeds within [`DEADLINE`].
 pub async fn first<T>(what: &str, mut attempt: impl AsyncFnMut() -> Option<T>) -> T {
     let mut value = None;
     until(what, async || {
@@ -65,13 +68,14 @@ pub async fn first<T>(what: &str, mut attempt: impl AsyncFnMut() -> Option<T>) -
         value.is_some()
     })
     .await;
-    value.expect("the wait ends with a value")
+    value.expect("the wait only ends with a value")
 }
 
-/// Asks how a task has ended until its worker is there to say so. A worker that is away is not waited for by each question.
+/// Repeats `query` until a task's result is known. A single query returns [`TaskError::Unknown`] instead of
+/// waiting for an unreachable worker.
 ///
 /// # Panics
-/// As [`soon`].
+/// Panics if the result is still unknown after [`DEADLINE`].
 pub async fn known_end<T, E>(
     what: &str,
     mut ask: impl AsyncFnMut() -> Result<T, TaskError<E>>,

@@ -1,4 +1,4 @@
-//! One `phalanx agent` in a namespace, and the operator who asks it.
+//! Runs one `phalanx agent` in a namespace and queries it with the CLI.
 
 use std::fs::{self, File};
 use std::net::Ipv4Addr;
@@ -11,10 +11,10 @@ use serde::de::DeserializeOwned;
 use crate::net::Host;
 use crate::seen::{Event, Listing, Status};
 
-/// How long an operator waits for one answer, in seconds, before the program counts as hanging.
+/// The timeout of one CLI command, in seconds.
 const ANSWER_SECONDS: &str = "15";
 
-/// How many lines of its log a failure shows.
+/// The number of recent log lines shown on a failure.
 const LINES_SHOWN: usize = 12;
 
 /// The role of a node.
@@ -24,7 +24,7 @@ pub(crate) enum Role {
     Worker,
 }
 
-/// A running node. It is killed when dropped, and by the kernel when the test is.
+/// A running agent. It is killed on drop, or by the kernel if the test process dies.
 pub(crate) struct Agent {
     pub(crate) name: String,
     pub(crate) role: Role,
@@ -35,21 +35,21 @@ pub(crate) struct Agent {
     process: Child,
 }
 
-/// What the configurations of all nodes have in common.
+/// The settings that all nodes of a cluster share.
 pub(crate) struct Setting {
     pub(crate) program: PathBuf,
     pub(crate) folder: PathBuf,
-    /// Where all control nodes are, or will be.
+    /// The comma-separated addresses of the control nodes, including those that have not started yet.
     pub(crate) peers: String,
     pub(crate) expected_controls: usize,
-    /// The one transport over which nodes dial each other; `None` for any.
+    /// The only transport that nodes may use, or `None` to allow any.
     pub(crate) transport: Option<String>,
-    /// Whether nodes are bound to every interface, and are not told where others reach them.
+    /// Whether nodes listen on all interfaces and must detect their advertised address.
     pub(crate) find_themselves: bool,
 }
 
 impl Setting {
-    /// Makes the secret in the folder.
+    /// Creates default settings and generates the cluster's secret in `directory`.
     pub(crate) fn new(program: PathBuf, folder: &Path) -> Self {
         let secret = Command::new(&program).args(["secret", "generate"]).output().unwrap();
         assert!(secret.status.success(), "{}", String::from_utf8_lossy(&secret.stderr));
@@ -95,7 +95,7 @@ impl Agent {
         }
         fs::write(path(".toml"), lines.join("\n")).unwrap();
         let log = File::create(path(".log")).unwrap();
-        // Each of these becomes the next one, so that the process is the node's own.
+        // `ip` and `setpriv` both use `exec`, so the child process is the agent itself.
         let process = command("ip")
             .args(["netns", "exec", &host.namespace, "setpriv", "--pdeathsig", "KILL"])
             .arg(&setting.program)
@@ -110,14 +110,13 @@ impl Agent {
         Self { socket: path(".sock"), log: path(".log"), name, role, host, program, process }
     }
 
-    /// Asks it; `None` where it does not answer.
+    /// Runs a CLI command and parses its JSON output. Returns `None` if the agent does not respond.
     fn ask<T: DeserializeOwned>(&self, question: &[&str]) -> Option<T> {
         let said = self.say(question)?;
         let answer = serde_json::from_str(&said);
-        Some(
-            answer
-                .unwrap_or_else(|error| panic!("{}: {question:?} is answered by {said}: {error}", self.name)),
-        )
+        Some(answer.unwrap_or_else(|error| {
+            panic!("{}: cannot parse the output of {question:?}: {said}: {error}", self.name)
+        }))
     }
 
     fn say(&self, question: &[&str]) -> Option<String> {
@@ -125,33 +124,33 @@ impl Agent {
         command.arg(ANSWER_SECONDS).arg(&self.program).args(question).args(["-o", "json", "--socket"]);
         let output = command.arg(&self.socket).output().unwrap();
         let said = String::from_utf8(output.stdout).unwrap();
-        // A list with something missing is printed, and is a failure.
+        // An incomplete list is printed even though the command fails.
         (!said.is_empty() || output.status.success()).then_some(said)
     }
 
-    /// How it is.
+    /// Returns the node's status, or `None` if it does not respond.
     pub(crate) fn status(&self) -> Option<Status> {
         self.ask(&["status"])
     }
 
-    /// Every node of the cluster.
+    /// Returns this node's list of all nodes, or `None` if it does not respond.
     pub(crate) fn listing(&self) -> Option<Listing> {
         self.ask(&["node", "ls"])
     }
 
-    /// What it has seen happen since the event of this number.
+    /// Returns the node's cluster events after event number `since`.
     pub(crate) fn events(&self, since: u64) -> Vec<Event> {
         let said = self.say(&["events", "--since", &since.to_string()]).unwrap_or_default();
         let events = said.lines().map(serde_json::from_str);
         events.map(|event| event.unwrap_or_else(|error| panic!("{}: {said}: {error}", self.name))).collect()
     }
 
-    /// Whether the process is still the one that was started.
+    /// Returns whether the agent's process is still running.
     pub(crate) fn runs(&mut self) -> bool {
         self.process.try_wait().unwrap().is_none()
     }
 
-    /// The end of its log.
+    /// Returns the last lines of the agent's log.
     pub(crate) fn last_lines(&self) -> String {
         let text = fs::read_to_string(&self.log).unwrap_or_default();
         let lines: Vec<&str> = text.lines().collect();
@@ -159,7 +158,7 @@ impl Agent {
     }
 }
 
-/// A command in an environment in which no configuration is, but for what to log.
+/// Returns a command whose environment has no Phalanx settings except `PHALANX_LOG`.
 fn command(program: &str) -> Command {
     let mut command = Command::new(program);
     let kept = ["PATH", "PHALANX_LOG"].into_iter().filter_map(|name| Some((name, std::env::var_os(name)?)));

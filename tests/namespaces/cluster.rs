@@ -1,4 +1,4 @@
-//! A cluster of processes on a network, and what must be so.
+//! A cluster of agents on a virtual network, and checks of its state.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -13,38 +13,40 @@ use crate::agent::{Agent, Role, Setting};
 use crate::net::{Host, Net};
 use crate::seen::Status;
 
-/// How long anything may take that has no limit of its own: it ends only what hangs.
+/// The default timeout, which is long enough to only catch hangs.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(90);
 
-/// How long after healing the views agree: what is promised.
+/// The guaranteed time for membership views to agree after a partition heals.
 pub(crate) const AGREED_IN: Duration = Duration::from_secs(30);
 
-/// How long after that every worker has one owner: what is promised, without orphans to speak of.
+/// The guaranteed time for every worker to have exactly one owner after the views agree, if few workers need
+/// a new one.
 pub(crate) const SERVED_IN: Duration = Duration::from_secs(60);
 
-/// How often a condition is looked at. Each look is a process.
+/// How often to poll a condition. Each poll starts a CLI process.
 const LOOK_PAUSE: Duration = Duration::from_millis(200);
 
-/// The cluster. The nodes end before their network goes.
+/// The agents and their network. The field order makes the agents stop before the network is removed.
 pub(crate) struct Cluster {
     pub(crate) agents: Vec<Agent>,
     pub(crate) net: Net,
     setting: Setting,
-    /// Where the control nodes that are planned will run.
+    /// The hosts of the planned control nodes.
     hosts: Vec<Host>,
     _folder: TempDir,
 }
 
-/// How a cluster was before something happened to it.
+/// The cluster's state before a fault, for later comparison.
 pub(crate) struct Before {
     generations: BTreeMap<String, String>,
     owners: BTreeMap<String, String>,
-    /// The number of the last event at each control node.
+    /// The number of the last event on each control node.
     numbers: BTreeMap<String, u64>,
 }
 
 impl Cluster {
-    /// A network of switches with so many control nodes at each of them, of which none runs yet.
+    /// Creates a network with one switch per entry of `controls`, each with hosts for that many control
+    /// nodes. No node is started.
     pub(crate) fn plan(controls: &[usize]) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let mut setting = Setting::new(program(), folder.path());
@@ -59,8 +61,9 @@ impl Cluster {
         Self { agents: Vec::new(), net, setting, hosts, _folder: folder }
     }
 
-    /// Starts a whole cluster: at each switch so many control nodes and so many workers. The control nodes are `control-1`
-    /// and so on from the first switch to the last, the workers are `worker-1` and so on.
+    /// Starts a cluster and waits until it is ready. Each entry of `sides` gives the number of control nodes
+    /// and workers on one switch. Nodes are named `control-1`, `worker-1` and so on, from the first switch to
+    /// the last.
     pub(crate) fn start(sides: &[(usize, usize)]) -> Self {
         let controls: Vec<usize> = sides.iter().map(|side| side.0).collect();
         let mut cluster = Self::plan(&controls);
@@ -76,13 +79,13 @@ impl Cluster {
                 cluster.start_worker(&format!("worker-{worker}"), host);
             }
         }
-        cluster.until("the control nodes form", PATIENCE, Self::agreed);
-        cluster.until("every worker is served", PATIENCE, Self::served);
-        println!("{} nodes serve {} after their start", cluster.agents.len(), seconds(started));
+        cluster.until("the control nodes form a cluster", PATIENCE, Self::agreed);
+        cluster.until("every worker has an owner", PATIENCE, Self::served);
+        println!("{} nodes are ready {} after starting", cluster.agents.len(), seconds(started));
         cluster
     }
 
-    /// Starts one of the control nodes that are planned, counted from 1.
+    /// Starts the planned control node with this number, counting from 1.
     pub(crate) fn start_control(&mut self, number: usize) {
         let host = self.hosts[number - 1].clone();
         let agent = Agent::start(&self.setting, &format!("control-{number}"), Role::Control, host);
@@ -94,39 +97,39 @@ impl Cluster {
         self.agents.push(Agent::start(&self.setting, name, Role::Worker, host));
     }
 
-    /// Lets the nodes that are started from now on dial each other over one transport only.
+    /// Restricts nodes that start from now on to one transport.
     pub(crate) fn ask_for_transport(&mut self, transport: &str) {
         self.setting.transport = Some(transport.to_owned());
         self.setting.peers.push_str(&format!(";transport={transport}"));
     }
 
-    /// Does not tell the nodes that are started from now on where others reach them.
+    /// Makes nodes that start from now on detect their own advertised address.
     pub(crate) fn find_themselves(&mut self) {
         self.setting.find_themselves = true;
     }
 
-    /// Lets the nodes that are started from now on look for this control node only, counted from 1.
+    /// Gives nodes that start from now on only this control node as a peer, counting from 1.
     pub(crate) fn know_only(&mut self, number: usize) {
         self.setting.peers = format!("{}:7000", self.hosts[number - 1].ip);
     }
 
-    /// Puts a router before each host of the plan.
+    /// Puts each planned host behind its own NAT router.
     pub(crate) fn hide_behind_routers(&mut self) {
         let routers = std::mem::take(&mut self.hosts);
         self.hosts = routers.iter().map(|router| self.net.hide_behind(router)).collect();
     }
 
-    /// Kills a node, for good.
+    /// Kills a node permanently.
     pub(crate) fn kill(&mut self, name: &str) {
         self.agents.retain(|agent| agent.name != name);
     }
 
-    /// The host of a control node, counted from 1.
+    /// Returns the host of a control node, counting from 1.
     pub(crate) fn control_host(&self, number: usize) -> Host {
         self.hosts[number - 1].clone()
     }
 
-    /// The addresses of everybody else.
+    /// Returns the IP addresses of all nodes except those on `host`.
     pub(crate) fn others(&self, than: &Host) -> Vec<Ipv4Addr> {
         self.agents.iter().map(|agent| agent.host.ip).filter(|ip| *ip != than.ip).collect()
     }
@@ -139,7 +142,8 @@ impl Cluster {
         self.agents.iter().filter(|agent| agent.role == Role::Control)
     }
 
-    /// Waits until something is so, and says how long that took.
+    /// Polls `holds` until it returns `Ok`, and returns the elapsed time. Panics with the nodes' logs after
+    /// `timeout`.
     pub(crate) fn until(
         &self,
         what: &str,
@@ -150,7 +154,7 @@ impl Cluster {
         loop {
             let Err(reason) = holds(self) else { return Instant::now() - started };
             if Instant::now() - started > patience {
-                panic!("waited {patience:?} until {what}: {reason}\n{}", self.logs());
+                panic!("timed out after {patience:?} waiting until {what}: {reason}\n{}", self.logs());
             }
             sleep(LOOK_PAUSE);
         }
@@ -162,11 +166,12 @@ impl Cluster {
     }
 
     fn statuses(&self) -> Result<Vec<(&Agent, Status)>, String> {
-        let ask = |agent: &'_ Agent| agent.status().ok_or_else(|| format!("{} does not answer", agent.name));
+        let ask = |agent: &'_ Agent| agent.status().ok_or_else(|| format!("{} does not respond", agent.name));
         self.controls().map(|agent| Ok((agent, ask(agent)?))).collect()
     }
 
-    /// Every control node sees every one alive and active, in the same boots.
+    /// Checks that every control node is ready and sees all control nodes as alive and active, with the same
+    /// generations.
     pub(crate) fn agreed(&self) -> Result<(), String> {
         let statuses = self.statuses()?;
         let names: Vec<&str> = self.controls().map(|agent| agent.name.as_str()).collect();
@@ -187,21 +192,21 @@ impl Cluster {
             }
         }
         match statuses.windows(2).find(|pair| pair[0].1.members != pair[1].1.members) {
-            Some(pair) => Err(format!("{} and {} see other boots", pair[0].0.name, pair[1].0.name)),
+            Some(pair) => Err(format!("{} and {} see different generations", pair[0].0.name, pair[1].0.name)),
             None => Ok(()),
         }
     }
 
-    /// Every node is hosted by exactly one control node, on which all of them agree, and the worker with them.
+    /// Checks that every node has exactly one owner, on which the control nodes and the worker itself agree.
     pub(crate) fn served(&self) -> Result<(), String> {
         self.owners().map(drop)
     }
 
-    /// Who that is for each node.
+    /// Returns the owner of each node, or the first inconsistency found.
     fn owners(&self) -> Result<BTreeMap<String, String>, String> {
         let mut owners: Option<BTreeMap<String, String>> = None;
         for agent in self.controls() {
-            let listing = agent.listing().ok_or_else(|| format!("{} does not answer", agent.name))?;
+            let listing = agent.listing().ok_or_else(|| format!("{} does not respond", agent.name))?;
             let listed = listing.owners().map_err(|reason| format!("{}: {reason}", agent.name))?;
             if owners.as_ref().is_some_and(|owners| *owners != listed) {
                 return Err(format!("{} lists {listed:?} instead of {owners:?}", agent.name));
@@ -210,9 +215,10 @@ impl Cluster {
         }
         let owners = owners.unwrap_or_default();
         if owners.len() != self.agents.len() {
-            return Err(format!("only these are hosted: {owners:?}"));
+            return Err(format!("only these nodes have an owner: {owners:?}"));
         }
-        // A list names each worker once, whoever else believes to host it: so what each one counts is added up.
+        // A node list shows each worker once even if two control nodes host it, so also sum the hosted
+        // counts.
         let hosted: usize = self.statuses()?.iter().map(|(_, status)| status.hosted).sum();
         if hosted != self.agents.len() {
             return Err(format!("{hosted} proxies for {} nodes", self.agents.len()));
@@ -220,16 +226,19 @@ impl Cluster {
         for worker in self.agents.iter().filter(|agent| agent.role == Role::Worker) {
             let owner = worker.status().and_then(|status| status.owner);
             if owner.as_ref() != owners.get(&worker.name) {
-                return Err(format!("{} has the owner {owner:?}, not {owners:?}", worker.name));
+                return Err(format!(
+                    "{} reports the owner {owner:?}, which does not match {owners:?}",
+                    worker.name
+                ));
             }
         }
         Ok(owners)
     }
 
-    /// Every worker has an owner at its own switch.
+    /// Checks that every worker is ready and has an owner on its own switch.
     pub(crate) fn served_at_hand(&self) -> Result<(), String> {
         for worker in self.agents.iter().filter(|agent| agent.role == Role::Worker) {
-            let status = worker.status().ok_or_else(|| format!("{} does not answer", worker.name))?;
+            let status = worker.status().ok_or_else(|| format!("{} does not respond", worker.name))?;
             let at_hand = |owner: &String| self.agent(owner).host.switch == worker.host.switch;
             if !status.ready || !status.owner.as_ref().is_some_and(at_hand) {
                 return Err(format!(
@@ -241,25 +250,25 @@ impl Cluster {
         Ok(())
     }
 
-    /// How one control node sees others.
+    /// Checks that the control node `who` reports each of `others` with the given liveness.
     pub(crate) fn sees(&self, who: &str, others: &[&str], liveness: &str) -> Result<(), String> {
-        let status = self.agent(who).status().ok_or_else(|| format!("{who} does not answer"))?;
+        let status = self.agent(who).status().ok_or_else(|| format!("{who} does not respond"))?;
         let other_way = |member: &&crate::seen::Member| {
             others.contains(&member.node.as_str()) && member.liveness != liveness
         };
         match status.members.iter().find(other_way) {
-            Some(member) => Err(format!("{who} sees {} {}", member.node, member.liveness)),
+            Some(member) => Err(format!("{who} sees {} as {}", member.node, member.liveness)),
             None => Ok(()),
         }
     }
 
-    /// One control node answers another one.
+    /// Checks that the control node `other` responds to queries from the control node `who`.
     pub(crate) fn hears(&self, who: &str, other: &str) -> Result<(), String> {
-        let listing = self.agent(who).listing().ok_or_else(|| format!("{who} does not answer"))?;
-        if listing.is_silent(other) { Err(format!("{who} does not hear {other}")) } else { Ok(()) }
+        let listing = self.agent(who).listing().ok_or_else(|| format!("{who} does not respond"))?;
+        if listing.is_silent(other) { Err(format!("{who} cannot reach {other}")) } else { Ok(()) }
     }
 
-    /// Writes down how everything is.
+    /// Captures the current owners, generations and event numbers.
     pub(crate) fn before(&self) -> Before {
         let generation = |agent: &Agent| (agent.name.clone(), agent.status().unwrap().generation);
         let number = |agent: &Agent| agent.events(0).last().map_or(0, |event| event.number);
@@ -270,37 +279,44 @@ impl Cluster {
         }
     }
 
-    /// What a control node was told since then, of these kinds.
+    /// Returns the events of the given kinds on the control node `who` since `before`, each as its kind and
+    /// node.
     pub(crate) fn told(&self, before: &Before, who: &str, kinds: &[&str]) -> Vec<String> {
         let events = self.agent(who).events(before.numbers[who]);
         let those = events.into_iter().filter(|event| kinds.contains(&event.event.as_str()));
         those.map(|event| [event.event, event.node.unwrap_or_default()].join(" ").trim().to_owned()).collect()
     }
 
-    /// No process has ended or begun anew, whatever has happened.
+    /// Asserts that no node has exited or restarted since `before`.
     pub(crate) fn nobody_restarted(&mut self, before: &Before) {
         for agent in &mut self.agents {
-            assert!(agent.runs(), "{} has ended:\n{}", agent.name, agent.last_lines());
+            assert!(agent.runs(), "{} has exited:\n{}", agent.name, agent.last_lines());
             let generation = agent.status().unwrap().generation;
-            assert_eq!(generation, before.generations[&agent.name], "the boot of {}", agent.name);
+            assert_eq!(
+                generation, before.generations[&agent.name],
+                "{} should not have restarted",
+                agent.name
+            );
         }
     }
 
-    /// Waits until all is well after a cut was healed, and checks that it went as promised. Says how.
+    /// Waits for the cluster to recover from a healed partition within the guaranteed times, and returns a
+    /// summary of the timings.
     pub(crate) fn healed(&mut self, before: &Before) -> String {
         let agreed = self.until("the views agree after healing", AGREED_IN, Self::agreed);
         let served = agreed + self.until("each worker has one owner after healing", SERVED_IN, Self::served);
         self.nobody_restarted(before);
         format!(
-            "healed after {:.1} s, every worker served after {:.1} s",
+            "views agreed after {:.1} s, every worker had an owner after {:.1} s",
             agreed.as_secs_f64(),
             served.as_secs_f64()
         )
     }
 
-    /// Waits until every worker is where it was before, as it must be once the ring is the same again. Says when.
+    /// Waits until every worker is back at its previous owner, as the restored ring requires, and returns a
+    /// summary of the timing.
     pub(crate) fn settled(&mut self, before: &Before) -> String {
-        let settled = self.until("every worker is at its owner of before", SERVED_IN, |cluster| {
+        let settled = self.until("every worker is back at its previous owner", SERVED_IN, |cluster| {
             let owners = cluster.owners()?;
             if owners == before.owners {
                 return Ok(());
@@ -308,11 +324,11 @@ impl Cluster {
             Err(format!("{owners:?} instead of {:?}", before.owners))
         });
         self.nobody_restarted(before);
-        format!("at its owner of before {:.1} s later", settled.as_secs_f64())
+        format!("back at its previous owner {:.1} s later", settled.as_secs_f64())
     }
 }
 
-/// How long ago that was, for people.
+/// Formats the time elapsed since `since` in seconds.
 pub(crate) fn seconds(since: Instant) -> String {
     format!("{:.1} s", (Instant::now() - since).as_secs_f64())
 }

@@ -1,28 +1,28 @@
-//! `ip`, which makes namespaces and cables.
+//! A wrapper for the `ip` command, which creates namespaces and links.
 
 use std::io::Write;
 use std::process::{Command, Output, Stdio};
 
-/// What to do where it fails.
-pub(crate) const NEEDS_ROOT: &str = "these tests make network namespaces and need root: leave out the test binary \
-                                     `namespaces` where they cannot be had";
+/// The advice shown if the network cannot be set up.
+pub(crate) const NEEDS_ROOT: &str = "these tests create network namespaces and need root; skip the test binary `namespaces` if that is \
+     not possible";
 
-/// Runs `ip` once.
+/// Runs `ip` with `arguments` and returns its stdout.
 ///
 /// # Panics
-/// When it fails: then nothing here can run.
+/// Panics if the command fails.
 pub(crate) fn ip(arguments: &[&str]) -> String {
     let mut command = Command::new("ip");
     check(&arguments.join(" "), command.args(arguments).output())
 }
 
-/// Runs several commands in one namespace, one a line.
+/// Runs a batch of `ip` commands in a namespace, one per element of `lines`.
 pub(crate) fn ip_in(namespace: &str, lines: &[String]) {
     let mut command = Command::new("ip");
     command.args(["-n", namespace, "-batch", "-"]);
     let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
     let output = child.and_then(|mut child| {
-        let mut input = child.stdin.take().expect("it is piped");
+        let mut input = child.stdin.take().expect("stdin is piped");
         input.write_all((lines.join("\n") + "\n").as_bytes())?;
         drop(input);
         child.wait_with_output()
@@ -32,7 +32,7 @@ pub(crate) fn ip_in(namespace: &str, lines: &[String]) {
 
 fn check(what: &str, output: std::io::Result<Output>) -> String {
     let output =
-        output.expect("`ip` cannot be run: install the Debian package iproute2, as `cargo xtask test` does");
+        output.expect("cannot run `ip`: install the Debian package iproute2, as `cargo xtask test` does");
     assert!(
         output.status.success(),
         "`ip {what}` failed: {}; {NEEDS_ROOT}",

@@ -1,4 +1,4 @@
-//! A node without a cable.
+//! A control node that is disconnected from the network for a while.
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -11,9 +11,9 @@ fn unplugged_for(hold: Duration) -> (Cluster, Before) {
     let before = cluster.before();
     let host = cluster.control_host(2);
     cluster.net.unplug(&host);
-    // The cut is the scenario.
+    // The duration of the outage is what this test varies, so sleep instead of polling.
     sleep(hold);
-    cluster.until("both sides know", PATIENCE, |cluster| {
+    cluster.until("both sides declare each other dead", PATIENCE, |cluster| {
         cluster.sees("control-1", &["control-2"], "down")?;
         cluster.sees("control-3", &["control-2"], "down")?;
         cluster.sees("control-2", &["control-1", "control-3"], "down")
@@ -35,7 +35,7 @@ fn a_node_isolated_for_20_seconds_is_back() {
 #[ignore = "takes six minutes"]
 fn a_node_isolated_for_5_minutes_is_back() {
     let _turn = Turn::take();
-    // Meanwhile the others have shared out what it owned.
+    // During the outage, the other nodes take over the isolated node's partitions.
     let (mut cluster, before) = unplugged_for(Duration::from_secs(300));
     println!("every worker is {}", cluster.settled(&before));
 }

@@ -1,4 +1,5 @@
-//! A control node that is not told where others reach it, on a machine whose network comes later, and changes.
+//! A control node that detects its advertised address, on a machine whose network comes up late and then
+//! changes.
 
 use std::process::Command;
 
@@ -6,7 +7,8 @@ use tests::program;
 
 use crate::turn::Turn;
 
-/// Runs in a namespace of its own, with the program and a folder. It waits for each address, and ends with code 0 if all have come.
+/// The test script, which runs in its own namespace with the binary and a directory as arguments. It exits
+/// with 0 if the node advertises each new address.
 const SCRIPT: &str = r#"
 set -eu
 cd "$2"; umask 077

@@ -1,12 +1,13 @@
-//! Real processes in network namespaces: clusters of the program `phalanx`, whose network is cut and healed.
+//! Network partition tests with real `phalanx` processes in network namespaces.
 //!
-//! Each node is a process of its own in a namespace of its own; switches and cables are those of the kernel. Nothing is
-//! stopped or paused: only datagrams do not arrive. The scenarios run one after the other, since each of them measures time:
-//! see the figures with `cargo test -p tests --test namespaces -- --nocapture`. `--ignored` runs those that take minutes.
+//! Each node runs in its own namespace, connected by kernel bridges and veth pairs. No process is stopped or
+//! paused; only packets are dropped. The tests run one at a time because they measure time. See the timings
+//! with `cargo test -p tests --test namespaces -- --nocapture`, and add `--ignored` to run the tests that
+//! take minutes.
 //!
-//! Needs Linux, root, and Debian's iproute2.
+//! These tests need Linux, root and Debian's iproute2 package.
 
-#![allow(clippy::unwrap_used, reason = "a scenario that cannot go on has failed")]
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod agent;
 mod cluster;

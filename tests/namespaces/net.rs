@@ -1,5 +1,5 @@
-//! A network of switches in a row, with hosts at each. Every host is a namespace with one cable to its switch; all switches
-//! together are in one more. Cutting the cable between two switches splits the network into sides.
+//! A virtual network: a chain of switches (bridges in one namespace) with hosts attached. Each host is a
+//! namespace with one veth link to its switch. Cutting the link between two switches partitions the network.
 
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use crate::ip::{ip, ip_in};
 
-/// What the names of all these namespaces begin with; then comes the number of the process that made them.
+/// The prefix of all namespace names. The ID of the creating process follows it.
 const PREFIX: &str = "phxns";
 
-/// Makes a router of a host whose cable to the network is `eth0`.
+/// A script that turns a host into a NAT router on `eth0` that forwards port 7000.
 const ROUTE: &str = "set -e
     echo 1 > /proc/sys/net/ipv4/ip_forward
     iptables -t nat -A POSTROUTING -o eth0 -j MASQUERADE
@@ -19,27 +19,27 @@ const ROUTE: &str = "set -e
         iptables -t nat -A PREROUTING -i eth0 -p $protocol --dport 7000 -j DNAT --to-destination 10.0.2.15
     done";
 
-/// How many networks this process has made.
+/// The number of networks that this process has created.
 static MADE: AtomicU32 = AtomicU32::new(0);
 
-/// The network. Gone when dropped.
+/// A virtual network, whose namespaces are deleted on drop.
 pub(crate) struct Net {
     name: String,
     hosts: u8,
 }
 
-/// A host: where a process can run.
+/// A network namespace in which a node can run.
 #[derive(Debug, Clone)]
 pub(crate) struct Host {
     pub(crate) namespace: String,
     pub(crate) ip: Ipv4Addr,
-    /// The switch that it is at.
+    /// The index of the switch that the host is attached to.
     pub(crate) switch: usize,
     port: String,
 }
 
 impl Net {
-    /// So many switches in a row.
+    /// Creates a chain of `switches` switches.
     pub(crate) fn new(switches: usize) -> Self {
         remove_leftovers();
         let name = format!("{PREFIX}{}-{}", std::process::id(), MADE.fetch_add(1, Ordering::Relaxed));
@@ -59,7 +59,7 @@ impl Net {
         net
     }
 
-    /// One more host at a switch.
+    /// Adds a host to a switch.
     pub(crate) fn add_host(&mut self, switch: usize) -> Host {
         self.hosts += 1;
         let number = self.hosts;
@@ -83,8 +83,8 @@ impl Net {
         host
     }
 
-    /// One more host, behind this one, which becomes its router: it translates addresses, and forwards its port 7000. All hosts behind
-    /// routers have the same address of their own.
+    /// Adds a host behind `router`, which does NAT for it and forwards port 7000. All such hosts have the
+    /// same private address.
     pub(crate) fn hide_behind(&mut self, router: &Host) -> Host {
         self.hosts += 1;
         let hidden = Host { namespace: self.namespace(self.hosts), ..router.clone() };
@@ -103,22 +103,22 @@ impl Net {
         hidden
     }
 
-    /// Cuts the cable between a switch and the next one.
+    /// Cuts the link between a switch and the next one.
     pub(crate) fn cut(&self, switch: usize) {
         ip_in(&self.switches(), &[format!("link set trunk{switch} down")]);
     }
 
-    /// Joins a switch and the next one again.
+    /// Restores the link between a switch and the next one.
     pub(crate) fn heal(&self, switch: usize) {
         ip_in(&self.switches(), &[format!("link set trunk{switch} up")]);
     }
 
-    /// Pulls the cable of a host out of its switch.
+    /// Disconnects a host from its switch.
     pub(crate) fn unplug(&self, host: &Host) {
         ip_in(&self.switches(), &[format!("link set {} down", host.port)]);
     }
 
-    /// Plugs it in again.
+    /// Reconnects a host to its switch.
     pub(crate) fn plug(&self, host: &Host) {
         ip_in(&self.switches(), &[format!("link set {} up", host.port)]);
     }
@@ -133,7 +133,7 @@ impl Net {
 }
 
 impl Host {
-    /// Gives it one more interface, to a network where no other host is. The kernel lists the route there first.
+    /// Adds an interface on a network without other hosts. The kernel lists its route first.
     pub(crate) fn add_lonely_network(&self) {
         let lines = [
             "link add lonely type veth peer name nobody",
@@ -144,18 +144,18 @@ impl Host {
         ip_in(&self.namespace, &lines.map(str::to_owned));
     }
 
-    /// Lets nothing from this host to those arrive; what they send arrives.
+    /// Drops all packets from this host to the addresses in `to`. Their packets still arrive here.
     pub(crate) fn mute(&self, to: &[Ipv4Addr]) {
         let lines: Vec<String> = to.iter().map(|ip| format!("route add blackhole {ip}/32")).collect();
         ip_in(&self.namespace, &lines);
     }
 
-    /// Lets nothing but TCP from this host to any other, as many firewalls do.
+    /// Drops all outgoing UDP packets, as many firewalls do.
     pub(crate) fn block_udp(&self) {
         ip_in(&self.namespace, &["rule add ipproto udp blackhole".to_owned()]);
     }
 
-    /// The end of that.
+    /// Undoes [`Self::mute`].
     pub(crate) fn unmute(&self, to: &[Ipv4Addr]) {
         let lines: Vec<String> = to.iter().map(|ip| format!("route del blackhole {ip}/32")).collect();
         ip_in(&self.namespace, &lines);
@@ -168,7 +168,7 @@ impl Drop for Net {
     }
 }
 
-/// Removes what runs have left that were killed. Their nodes have ended with them.
+/// Deletes the namespaces of test runs that were killed. Their nodes died with them.
 fn remove_leftovers() {
     for line in ip(&["netns", "list"]).lines() {
         let name = line.split(' ').next().unwrap_or_default();
@@ -180,6 +180,6 @@ fn remove_leftovers() {
 }
 
 fn remove(namespace: &str) {
-    // Another process may have removed it in this moment, or the test failed before it was made.
+    // This fails if another process has just deleted the namespace, or the test failed before creating it.
     let _ = Command::new("ip").args(["netns", "del", namespace]).stderr(Stdio::null()).status();
 }

@@ -1,16 +1,17 @@
-//! What the program says about a node, as far as the scenarios read it.
+//! The fields of the CLI's JSON output that these tests read.
 
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
-/// What `phalanx status -o json` says.
+/// The output of `phalanx status -o json`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub(crate) struct Status {
     pub(crate) generation: String,
     pub(crate) ready: bool,
     pub(crate) explanation: String,
-    /// The rest only a control node has, and the owner only a worker.
+    /// Whether the node sees a majority. Only control nodes report this and the next three fields, and only
+    /// workers report `owner`.
     #[serde(default)]
     pub(crate) majority: bool,
     #[serde(default)]
@@ -23,7 +24,7 @@ pub(crate) struct Status {
     pub(crate) owner: Option<String>,
 }
 
-/// A control node, as another one sees it.
+/// A control node in another control node's membership view.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub(crate) struct Member {
     pub(crate) node: String,
@@ -32,34 +33,34 @@ pub(crate) struct Member {
     pub(crate) state: Option<String>,
 }
 
-/// A socket that a node dials.
+/// A peer address that a node dials, with its last error.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub(crate) struct Socket {
     pub(crate) error: Option<String>,
 }
 
-/// What `phalanx node ls -o json` says.
+/// The output of `phalanx node ls -o json`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub(crate) struct Listing {
     nodes: Vec<Listed>,
     silent: Vec<String>,
 }
 
-/// A node there.
+/// One entry of the node list.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 struct Listed {
     node: String,
     worker: Option<Hosted>,
 }
 
-/// As a worker.
+/// A listed node's state as a worker.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 struct Hosted {
     status: String,
     owner: String,
 }
 
-/// A line of `phalanx events -o json`.
+/// One line of the output of `phalanx events -o json`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub(crate) struct Event {
     pub(crate) number: u64,
@@ -68,22 +69,22 @@ pub(crate) struct Event {
 }
 
 impl Listing {
-    /// Whether this control node did not answer.
+    /// Returns whether the control node `node` failed to respond to the list query.
     pub(crate) fn is_silent(&self, node: &str) -> bool {
         self.silent.iter().any(|silent| silent == node)
     }
 
-    /// Who hosts which worker, where all of them are ready; else what is wrong.
+    /// Returns each node's owner, or an error unless all control nodes responded and all nodes are ready.
     pub(crate) fn owners(self) -> Result<BTreeMap<String, String>, String> {
         if !self.silent.is_empty() {
-            return Err(format!("{} did not answer", self.silent.join(", ")));
+            return Err(format!("{} did not respond", self.silent.join(", ")));
         }
         let mut owners = BTreeMap::new();
         for Listed { node, worker } in self.nodes {
             match worker {
                 Some(Hosted { status, owner }) if status == "ready" => owners.insert(node, owner),
                 Some(Hosted { status, .. }) => return Err(format!("{node} is {status}")),
-                None => return Err(format!("{node} is hosted by nobody")),
+                None => return Err(format!("{node} has no owner")),
             };
         }
         Ok(owners)

@@ -1,4 +1,4 @@
-//! A start before the network is there.
+//! Starting a node before its network is available.
 
 use tokio::time::Instant;
 
@@ -12,9 +12,9 @@ fn a_node_that_found_nobody_at_its_start_connects_by_itself() {
     let host = cluster.control_host(1);
     cluster.net.unplug(&host);
     cluster.start_control(1);
-    cluster.until("it has tried both others in vain, and says so", PATIENCE, |cluster| {
-        let status = cluster.agent("control-1").status().ok_or("control-1 does not answer")?;
-        assert!(!status.ready, "it serves without the others: {}", status.explanation);
+    cluster.until("control-1 reports that dialing both peers failed", PATIENCE, |cluster| {
+        let status = cluster.agent("control-1").status().ok_or("control-1 does not respond")?;
+        assert!(!status.ready, "control-1 should not be ready without its peers: {}", status.explanation);
         let failed = status.sockets.iter().filter(|socket| socket.error.is_some()).count();
         if failed >= 2 { Ok(()) } else { Err(format!("{:?}", status.sockets)) }
     });
@@ -22,7 +22,7 @@ fn a_node_that_found_nobody_at_its_start_connects_by_itself() {
     cluster.start_control(3);
     cluster.net.plug(&host);
     let plugged = Instant::now();
-    cluster.until("all of them form", PATIENCE, Cluster::agreed);
-    println!("start without a network: formed {} after it came", seconds(plugged));
-    cluster.until("each of them is served", PATIENCE, Cluster::served);
+    cluster.until("the control nodes form a cluster", PATIENCE, Cluster::agreed);
+    println!("start without a network: the cluster formed {} after connecting", seconds(plugged));
+    cluster.until("every node has an owner", PATIENCE, Cluster::served);
 }

@@ -1,16 +1,16 @@
-//! One scenario at a time, in however many processes a runner starts the tests.
+//! A file lock that runs these tests one at a time, even across processes.
 
 use std::fs::File;
 
 use crate::ip::NEEDS_ROOT;
 
-/// Held by the scenario that runs.
-pub(crate) struct Turn(#[allow(dead_code, reason = "closing the file gives the turn to the next")] File);
+/// The lock that the running test holds. It is released on drop.
+pub(crate) struct Turn(#[allow(dead_code, reason = "closing the file releases the lock")] File);
 
 impl Turn {
-    /// Waits for it.
+    /// Blocks until the lock is available.
     pub(crate) fn take() -> Self {
-        // In the folder that cargo keeps for integration tests: not in one where strangers may lay something.
+        // Use cargo's temporary directory for integration tests, in which other users cannot create files.
         let path = concat!(env!("CARGO_TARGET_TMPDIR"), "/namespaces.lock");
         let opened = File::options().create(true).append(true).open(path);
         let file = opened.unwrap_or_else(|error| panic!("{path}: {error}; {NEEDS_ROOT}"));

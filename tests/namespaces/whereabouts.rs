@@ -1,18 +1,19 @@
-//! Control nodes that are not told where others reach them. The first one is the only one that the others know at their start.
+//! Control nodes that detect their own advertised address. The other nodes initially know only the first one.
 
 use crate::cluster::{Cluster, PATIENCE};
 use crate::turn::Turn;
 
-/// Starts the cluster, kills the first control node, and waits until the others have lost that one and not each other.
+/// Starts the cluster, kills the first control node, and waits until the others declare it dead but still
+/// reach each other.
 fn survives_the_first(mut cluster: Cluster) {
     for (number, known) in [(1, 2), (2, 1), (3, 1)] {
         cluster.know_only(known);
         cluster.start_control(number);
     }
-    cluster.until("the control nodes form", PATIENCE, Cluster::agreed);
-    cluster.until("each of them is served", PATIENCE, Cluster::served);
+    cluster.until("the control nodes form a cluster", PATIENCE, Cluster::agreed);
+    cluster.until("every node has an owner", PATIENCE, Cluster::served);
     cluster.kill("control-1");
-    let left = cluster.until("the others go on together", PATIENCE, |cluster| {
+    let left = cluster.until("the remaining nodes reach each other", PATIENCE, |cluster| {
         for (who, other) in [("control-2", "control-3"), ("control-3", "control-2")] {
             cluster.sees(who, &["control-1"], "down")?;
             cluster.sees(who, &[other], "alive")?;
@@ -20,7 +21,7 @@ fn survives_the_first(mut cluster: Cluster) {
         }
         Ok(())
     });
-    println!("the first one is gone, and the others go on after {:.1} s", left.as_secs_f64());
+    println!("the remaining nodes detected the first node's failure after {:.1} s", left.as_secs_f64());
 }
 
 #[test]
@@ -29,7 +30,7 @@ fn without_a_default_route_a_cluster_survives_the_node_that_all_have_met_at() {
     let mut cluster = Cluster::plan(&[3]);
     cluster.find_themselves();
     for number in 1..=3 {
-        // No reason to be found there.
+        // The node must not advertise its address on this network.
         cluster.control_host(number).add_lonely_network();
     }
     survives_the_first(cluster);

@@ -1,4 +1,5 @@
-//! One self-signed certificate for each peer that speaks TLS. Its server tells it to its client, who trusts nothing else.
+//! Self-signed certificates for the TLS baselines. The server passes its certificate to the client, which
+//! trusts no other.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,26 +13,26 @@ use crate::Failure;
 /// The name in the certificate.
 pub(super) const SERVER_NAME: &str = "localhost";
 
-/// A certificate and its key, as PEM.
+/// A PEM-encoded certificate and private key.
 pub(super) struct Identity {
     pub(super) certificate: String,
     pub(super) key: String,
 }
 
 impl Identity {
-    /// A fresh one.
+    /// Generates a new key and a self-signed certificate.
     pub(super) fn new() -> Result<Self, Failure> {
         let made = rcgen::generate_simple_self_signed([SERVER_NAME.to_owned()])?;
         Ok(Self { certificate: made.cert.pem(), key: made.signing_key.serialize_pem() })
     }
 
-    /// What a server of this identity says when it is ready.
+    /// Returns the line that a server prints when it is ready: its address and its hex-encoded certificate.
     pub(super) fn greeting(&self, address: SocketAddr) -> String {
         let digits: String = self.certificate.bytes().map(|byte| format!("{byte:02x}")).collect();
         format!("{address} {digits}")
     }
 
-    /// The server's half of TLS 1.3.
+    /// Returns a TLS 1.3 server configuration for this identity.
     pub(super) fn server(&self) -> Result<ServerConfig, Failure> {
         let certificate = CertificateDer::from_pem_slice(self.certificate.as_bytes())?;
         let key = PrivateKeyDer::from_pem_slice(self.key.as_bytes())?;
@@ -42,16 +43,16 @@ impl Identity {
     }
 }
 
-/// Where a server is and its certificate as PEM, from what it has said.
+/// Parses a server's greeting into its address and PEM certificate.
 pub(super) fn greeted(greeting: &str) -> Result<(SocketAddr, String), Failure> {
-    let (address, digits) = greeting.split_once(' ').ok_or("the server has told no certificate")?;
+    let (address, digits) = greeting.split_once(' ').ok_or("the server's greeting has no certificate")?;
     let bytes: Result<Vec<u8>, _> = (0..digits.len() / 2)
         .map(|at| u8::from_str_radix(digits.get(2 * at..2 * at + 2).unwrap_or_default(), 16))
         .collect();
     Ok((address.parse()?, String::from_utf8(bytes?)?))
 }
 
-/// The client's half of TLS 1.3, which trusts this certificate alone.
+/// Returns a TLS 1.3 client configuration that trusts only `certificate`.
 pub(super) fn client(certificate: &str) -> Result<ClientConfig, Failure> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(certificate.as_bytes())?)?;
@@ -61,7 +62,7 @@ pub(super) fn client(certificate: &str) -> Result<ClientConfig, Failure> {
         .with_no_client_auth())
 }
 
-/// The one that our links use too: the same ciphers in the same order.
+/// Returns the crypto provider that Phalanx uses, so that the cipher suites and their order are the same.
 fn provider() -> Arc<rustls::crypto::CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }

@@ -1,5 +1,5 @@
-//! Erlang: `erpc:call` between two nodes, and messages of a mebibyte beside it. The program is `bench_peer.erl`, which is
-//! compiled where it runs.
+//! The Erlang baseline: `erpc:call` between two nodes, with 1 MiB messages as bulk traffic. The source,
+//! `bench_peer.erl`, is compiled at run time.
 
 use std::net::TcpListener;
 use std::process::Command;
@@ -11,7 +11,7 @@ use crate::install::program;
 
 const PROGRAM: &str = include_str!("bench_peer.erl");
 
-/// Starts the port mapper and both nodes.
+/// Starts the port mapper (`epmd`) and both nodes.
 pub(super) fn start() -> Result<Pair, Failure> {
     let (Some(erl), Some(compiler), Some(mapper)) = (program("erl"), program("erlc"), program("epmd")) else {
         return Err("erlang-base is not installed".into());
@@ -22,7 +22,8 @@ pub(super) fn start() -> Result<Pair, Failure> {
     if !compiled.status.success() {
         return Err(String::from_utf8_lossy(&compiled.stdout).into_owned().into());
     }
-    // A mapper of its own, so that nothing is left behind and no other cluster is met. Free a moment ago.
+    // Use a private port mapper on a port that was just free, so that no daemon is left behind and no other
+    // cluster is contacted.
     let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port().to_string();
     let mapper =
         Silent::start(Command::new(mapper).args(["-port", &port]).env("ERL_EPMD_ADDRESS", "127.0.0.1"))?;
@@ -35,6 +36,6 @@ pub(super) fn start() -> Result<Pair, Failure> {
     };
     let server = node("bench_server@localhost", &["serve"])?;
     let client = node("bench_client@localhost", &["ask", "bench_server@localhost"])?;
-    // Both have loaded the module: the folder may go.
+    // Both nodes have loaded the module, so the directory can be deleted.
     Ok(Pair::new(client, server, Some(mapper)))
 }

@@ -1,4 +1,5 @@
-//! etcd: three members of Debian's server with their defaults, and writers that ask its leader by gRPC.
+//! The etcd baseline: three members of Debian's etcd with default settings, and writers that call the leader
+//! over gRPC.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -22,17 +23,17 @@ use crate::order::{Figures, Order};
 
 const MEMBERS: usize = 3;
 
-/// How long the members may take to choose a leader.
+/// How long the members may take to elect a leader.
 const LEADER_MAX: Duration = Duration::from_secs(20);
 
-/// The members, and the process that writes.
+/// A running etcd cluster and the client process that writes to it.
 pub(crate) struct Etcd {
     client: Helper,
     _members: Vec<Silent>,
 }
 
 impl Etcd {
-    /// Starts them; each member has a folder of its own below this one.
+    /// Starts the members and the client. Each member gets a data directory in `parent`.
     pub(crate) fn start(below: &Path) -> Result<Self, Failure> {
         let server = program("etcd").ok_or("etcd is not installed")?;
         let addresses = || (0..MEMBERS).map(|_| free_address()).collect::<Result<Vec<_>, _>>();
@@ -53,13 +54,13 @@ impl Etcd {
         Ok(Self { client: Helper::role("etcd-client", &[&clients.join(",")])?, _members })
     }
 
-    /// Gives the process that writes an order.
+    /// Runs an order in the client process.
     pub(crate) fn measure(&mut self, order: &Order) -> Result<Figures, Failure> {
         self.client.ask(order)
     }
 }
 
-/// What we need of etcd's messages (`rpc.proto`).
+/// A minimal version of etcd's `PutRequest`. This and the following messages come from `rpc.proto`.
 #[derive(Clone, PartialEq, prost::Message)]
 struct PutRequest {
     #[prost(bytes = "bytes", tag = "1")]
@@ -107,14 +108,15 @@ where
     Ok(channel.unary(Request::new(request), PathAndQuery::from_static(path), codec).await?.into_inner())
 }
 
-/// The process that writes. It is told the addresses of all members, with commas between them.
+/// Runs the client process. `addresses` is a comma-separated list of all members.
 pub(super) async fn ask(addresses: &str) -> Result<(), Failure> {
     let leader = leader(addresses).await?;
     say("ready")?;
     take_orders(Writers { leader, next: Arc::default() }).await
 }
 
-/// Waits until a member says of itself that it leads: writes that others take go to it all the same.
+/// Waits until a member reports that it is the leader, and returns its endpoint. Other members would only
+/// forward writes to it.
 async fn leader(addresses: &str) -> Result<Endpoint, Failure> {
     let deadline = Instant::now() + LEADER_MAX;
     while Instant::now() < deadline {
@@ -130,19 +132,19 @@ async fn leader(addresses: &str) -> Result<Endpoint, Failure> {
         }
         sleep(Duration::from_millis(50)).await;
     }
-    Err("the members of etcd have no leader".into())
+    Err("timed out waiting for etcd to elect a leader".into())
 }
 
 struct Writers {
     leader: Endpoint,
-    /// The number of the next key: each is another one.
+    /// The counter that makes each key unique.
     next: Arc<AtomicU64>,
 }
 
 impl Client for Writers {
     type Caller = Writer;
 
-    /// Each has a connection of its own, as etcd's manual advises for many writers.
+    /// Creates writers with one connection each, as etcd's manual recommends for many writers.
     async fn callers(&self, count: usize) -> Result<Vec<Writer>, Failure> {
         let mut writers = Vec::with_capacity(count);
         for _ in 0..count {
@@ -166,7 +168,7 @@ impl Caller for Writer {
         if answer.header.is_some_and(|header| header.revision > 0) {
             Ok(())
         } else {
-            Err("no revision".into())
+            Err("etcd's response has no revision".into())
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Who is measured: us, and who else does the same work. One file for each, with both of its ends.
+//! The systems under test: Phalanx and its baselines. Each module contains one system's client and server.
 
 mod certificate;
 mod erlang;
@@ -27,7 +27,7 @@ use phalanx::Config;
 
 use crate::Failure;
 
-/// Becomes one end of a peer. `arguments` are the role's name and what it is told.
+/// Runs a client or server. `arguments` are the role's name followed by its own arguments.
 pub(crate) async fn become_role(arguments: &[String]) -> Result<(), Failure> {
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
     match words.as_slice() {
@@ -57,6 +57,6 @@ pub(crate) async fn become_role(arguments: &[String]) -> Result<(), Failure> {
         ["etcd-client", addresses] => etcd::ask(addresses).await,
         ["nats-responder", address] => nats::serve(address).await,
         ["nats-client", address] => nats::ask(address).await,
-        _ => Err(format!("no role is called so: {words:?}").into()),
+        _ => Err(format!("unknown role {words:?}").into()),
     }
 }

@@ -1,4 +1,4 @@
-//! NATS: request and reply through its server, which is Debian's.
+//! The NATS baseline: request and reply through Debian's `nats-server`.
 
 use std::process::Command;
 
@@ -11,10 +11,10 @@ use crate::client::{Caller, Client, input_ends, say, take_orders};
 use crate::helper::{Helper, Silent, free_address};
 use crate::install::program;
 
-/// What the requests are about.
+/// The NATS subject of the requests.
 const SUBJECT: &str = "bench.echo";
 
-/// Starts the server and both ends.
+/// Starts the NATS server, the responder and the client.
 pub(super) fn start() -> Result<Pair, Failure> {
     let server = program("nats-server").ok_or("nats-server is not installed")?;
     let address = free_address()?;
@@ -27,7 +27,7 @@ pub(super) fn start() -> Result<Pair, Failure> {
     Ok(Pair::new(client, responder, Some(between)))
 }
 
-/// The end that answers.
+/// Runs the responder, which echoes each request.
 pub(super) async fn serve(address: &str) -> Result<(), Failure> {
     let client = async_nats::connect(address).await?;
     let mut requests = client.subscribe(SUBJECT).await?;
@@ -44,7 +44,7 @@ pub(super) async fn serve(address: &str) -> Result<(), Failure> {
     input_ends().await
 }
 
-/// The end that asks.
+/// Runs the client, which executes orders.
 pub(super) async fn ask(address: &str) -> Result<(), Failure> {
     let client = async_nats::connect(address).await?;
     say("ready")?;
@@ -65,6 +65,6 @@ impl Client for Requests {
 impl Caller for Requests {
     async fn call(&mut self, payload: Bytes) -> Result<(), Failure> {
         let answer = self.0.request(SUBJECT, payload.clone()).await?;
-        if answer.payload == payload { Ok(()) } else { Err("another answer than the request".into()) }
+        if answer.payload == payload { Ok(()) } else { Err("the response differs from the request".into()) }
     }
 }

@@ -1,4 +1,4 @@
-//! Two ends in processes of their own, ready to be measured.
+//! A client and a server under test, each in its own process.
 
 use std::fmt;
 
@@ -7,30 +7,30 @@ use crate::Failure;
 use crate::helper::{Helper, Silent};
 use crate::order::{Figures, Order};
 
-/// Who is measured.
+/// A system under test: a Phalanx configuration or a baseline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Peer {
-    /// A control node and a worker of ours.
+    /// A Phalanx control node and worker.
     Ours,
-    /// The same where only UDP gets through.
+    /// Phalanx without TCP, so that all traffic uses QUIC.
     OursOverUdp,
-    /// The same with callers on a runtime of their own.
+    /// Phalanx with callers on the application's own runtime.
     OursElsewhere,
-    /// The same with a handler that waits for another task.
+    /// Phalanx with a handler that waits for another task.
     OursPassing,
-    /// TCP, a connection for each caller.
+    /// TCP with one connection per caller.
     Tcp,
-    /// TLS over TCP, likewise.
+    /// TLS over TCP with one connection per caller.
     Tls,
-    /// QUIC, many requests on one stream.
+    /// QUIC with all requests on one stream.
     Quinn,
-    /// QUIC, a stream for each request.
+    /// QUIC with one stream per request.
     QuinnStreams,
     /// gRPC over TLS.
     Tonic,
-    /// NATS, with its server between both ends.
+    /// NATS, with its server between the client and the responder.
     Nats,
-    /// Two nodes of Erlang.
+    /// `erpc:call` between two Erlang nodes.
     Erpc,
 }
 
@@ -50,18 +50,18 @@ impl fmt::Display for Peer {
     }
 }
 
-/// The processes of one peer.
+/// The running client and server of one system under test.
 pub(crate) struct Pair {
-    /// The end that asks.
+    /// The process that sends requests.
     client: Helper,
-    /// The end that answers.
+    /// The process that responds to requests.
     server: Helper,
-    /// What stands between them.
+    /// A third process that the system needs: the NATS server or Erlang's port mapper.
     _between: Option<Silent>,
 }
 
 impl Pair {
-    /// Starts both ends, and lets them warm up.
+    /// Starts the client and the server, and waits until both are ready.
     pub(crate) fn start(peer: Peer) -> Result<Self, Failure> {
         let of_roles = |server: &str, client: &str| -> Result<Self, Failure> {
             let server = Helper::role(server, &[])?;
@@ -87,7 +87,7 @@ impl Pair {
         Self { client, server, _between: between }
     }
 
-    /// Gives the client an order; the figures have the time on a core of both ends too.
+    /// Runs an order in the client. The reported CPU time includes the client and the server.
     pub(crate) fn measure(&mut self, order: &Order) -> Result<Figures, Failure> {
         let before_us = self.cpu_us();
         let figures = self.client.ask(order)?;

@@ -1,4 +1,4 @@
-//! QUIC as it is: the end that answers, and how the other end connects. The settings are quinn's own.
+//! The server of the QUIC baselines and the client's connection setup, with quinn's default settings.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,18 +12,19 @@ use crate::Failure;
 use crate::client::{input_ends, say};
 use crate::content::CHUNK_BYTES;
 
-/// What the first byte of a stream says of the rest.
+/// The first byte of a stream that carries framed requests. The next two constants mark the other stream
+/// types.
 pub(super) const FRAMES: u8 = b'f';
 pub(super) const ONE_REQUEST: u8 = b'r';
 pub(super) const BULK: u8 = b'b';
 
-/// The longest request.
+/// The maximum size of a request.
 const REQUEST_BYTES_MAX: usize = 1 << 20;
 
-/// The length of what stands before each request: its length, and the number by which its caller knows it.
+/// The size of a frame header: the payload length and the request ID.
 pub(super) const HEAD_BYTES: usize = 8;
 
-/// The end that answers.
+/// Runs the QUIC echo server.
 pub(super) async fn serve() -> Result<(), Failure> {
     let identity = Identity::new()?;
     let tls = QuicServerConfig::try_from(identity.server()?)?;
@@ -61,7 +62,7 @@ async fn echo_whole(mut sender: SendStream, mut receiver: RecvStream) -> Result<
     Ok(sender.finish()?)
 }
 
-/// Answers all requests that have come with one write.
+/// Echoes frames. All complete frames received so far are sent back in one write.
 async fn echo_frames(mut sender: SendStream, mut receiver: RecvStream) -> Result<(), Failure> {
     let mut come = BytesMut::new();
     while let Some(chunk) = receiver.read_chunk(CHUNK_BYTES, true).await? {
@@ -77,14 +78,14 @@ async fn echo_frames(mut sender: SendStream, mut receiver: RecvStream) -> Result
     Ok(())
 }
 
-/// How long the first frame is, head and all, once the whole of it has come.
+/// Returns the size of the first frame including its header, or `None` if the frame is incomplete.
 pub(super) fn frame_bytes(come: &[u8]) -> Option<usize> {
     let mut head = come.get(..HEAD_BYTES)?;
     let length = usize::try_from(head.get_u32()).ok()? + HEAD_BYTES;
     (come.len() >= length).then_some(length)
 }
 
-/// Takes bytes, and answers with their hash.
+/// Receives a bulk transfer and responds with its hash.
 async fn receive(mut sender: SendStream, mut receiver: RecvStream) -> Result<(), Failure> {
     let mut hasher = blake3::Hasher::new();
     while let Some(chunk) = receiver.read_chunk(CHUNK_BYTES, true).await? {
@@ -94,14 +95,14 @@ async fn receive(mut sender: SendStream, mut receiver: RecvStream) -> Result<(),
     Ok(sender.finish()?)
 }
 
-/// How to reach a server.
+/// A QUIC client endpoint that trusts one server.
 pub(super) struct Dialler {
     endpoint: Endpoint,
     address: SocketAddr,
 }
 
 impl Dialler {
-    /// By what it has said.
+    /// Creates the endpoint from the server's greeting.
     pub(super) fn new(greeting: &str) -> Result<Self, Failure> {
         let (address, pem) = greeted(greeting)?;
         let tls = QuicClientConfig::try_from(certificate::client(&pem)?)?;
@@ -110,7 +111,7 @@ impl Dialler {
         Ok(Self { endpoint, address })
     }
 
-    /// One more connection.
+    /// Opens a new connection to the server.
     pub(super) async fn connect(&self) -> Result<Connection, Failure> {
         Ok(self.endpoint.connect(self.address, SERVER_NAME)?.await?)
     }

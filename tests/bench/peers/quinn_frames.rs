@@ -1,5 +1,5 @@
-//! QUIC with all requests on one stream, each with its length and a number: the bare echo that we are held against. Bulk
-//! goes over a connection of its own, and both ends hash it.
+//! The minimal QUIC baseline: all requests share one stream, each with a length and an ID. Bulk transfers use
+//! a separate connection and are hashed at both ends.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -18,16 +18,16 @@ use crate::client::{Caller, Client, each_millisecond, say, take_orders};
 use crate::content::{CHUNK_BYTES, Content, Pace};
 use crate::order::{Figures, Order};
 
-/// How many requests wait to be written, and how many go with one write.
+/// The capacity of the request queue, which is also the maximum number of requests per write.
 const REQUESTS_WAITING_MAX: usize = 256;
 
-/// The size of the calls beside bulk.
+/// The size of the requests sent during a bulk transfer.
 const CALL_BYTES: usize = 64;
 
-/// How many connections are made at one time: as many as workers of ours look for their owner.
+/// The number of concurrent connection attempts, the same as for Phalanx workers.
 const CONNECTING_MAX: usize = 32;
 
-/// The end that asks.
+/// Runs the client, which executes orders.
 pub(super) async fn ask(greeting: &str) -> Result<(), Failure> {
     let dialler = Dialler::new(greeting)?;
     let (calls, bulk) = (dialler.connect().await?, dialler.connect().await?);
@@ -46,7 +46,8 @@ struct Connections {
 }
 
 impl Connections {
-    /// So many connections, each of an endpoint of its own and with one request. All stay until the last one has its answer.
+    /// Opens `count` connections, each from its own endpoint, and makes one request on each. All stay open
+    /// until the last response arrives.
     async fn connect_each(&self, count: usize) -> Result<Figures, Failure> {
         let begin = Instant::now();
         let connecting = stream::iter(0..count).map(async |_| {
@@ -61,7 +62,7 @@ impl Connections {
         Ok(Figures { calls: connected.len() as f64, seconds, ..Figures::default() })
     }
 
-    /// Sends chunks and hashes them. Says how long it took until the other end had the same hash.
+    /// Sends and hashes `chunks`, and measures the time until the server confirms the hash.
     async fn send(
         &self,
         chunks: impl Iterator<Item = Bytes> + Send,
@@ -80,7 +81,7 @@ impl Connections {
         }
         sender.finish()?;
         if receiver.read_to_end(32).await? != hasher.finalize().as_bytes() {
-            return Err("other bytes have arrived".into());
+            return Err("the server's hash differs from the client's".into());
         }
         Ok(Figures { bytes: bytes as f64, seconds: begin.elapsed().as_secs_f64(), ..Figures::default() })
     }
@@ -115,15 +116,15 @@ impl Client for Connections {
                 self.beside(*bytes, *bytes_per_second, Duration::from_millis(*duration_ms)).await
             }
             Order::Attach { count, .. } => self.connect_each(*count).await,
-            _ => Err(format!("this peer does not know {order}").into()),
+            _ => Err(format!("this client does not support the order `{order}`").into()),
         }
     }
 }
 
-/// Who waits for the answer of which number.
+/// The callers that wait for a response, keyed by request ID.
 type Waiting = Arc<Mutex<BTreeMap<u32, oneshot::Sender<Bytes>>>>;
 
-/// The stream with all requests.
+/// A handle to the stream that multiplexes all requests.
 #[derive(Clone)]
 struct Frames {
     requests: mpsc::Sender<(u32, Bytes)>,
@@ -149,11 +150,11 @@ impl Caller for Frames {
         let (answer, answered) = oneshot::channel();
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner).insert(number, answer);
         self.requests.send((number, payload.clone())).await?;
-        if answered.await? == payload { Ok(()) } else { Err("another answer than the request".into()) }
+        if answered.await? == payload { Ok(()) } else { Err("the response differs from the request".into()) }
     }
 }
 
-/// Writes what waits, all of it with one write.
+/// Sends queued requests, batching all that are available into one write.
 async fn write(mut sender: SendStream, mut to_write: mpsc::Receiver<(u32, Bytes)>) -> Result<(), Failure> {
     let (mut requests, mut buffer) = (Vec::new(), BytesMut::new());
     while to_write.recv_many(&mut requests, REQUESTS_WAITING_MAX).await > 0 {
@@ -167,7 +168,7 @@ async fn write(mut sender: SendStream, mut to_write: mpsc::Receiver<(u32, Bytes)
     Ok(())
 }
 
-/// Gives each answer to who waits for it.
+/// Reads responses and delivers each to its caller.
 async fn read(mut receiver: RecvStream, waiting: Waiting) -> Result<(), Failure> {
     let mut come = BytesMut::new();
     while let Some(chunk) = receiver.read_chunk(CHUNK_BYTES, true).await? {
@@ -178,7 +179,7 @@ async fn read(mut receiver: RecvStream, waiting: Waiting) -> Result<(), Failure>
             let number = frame.slice(4..HEAD_BYTES).get_u32();
             frame.advance(HEAD_BYTES);
             if let Some(answer) = waiting.remove(&number) {
-                // A caller that has gone away does not want it.
+                // The caller may have been cancelled.
                 let _ = answer.send(frame);
             }
         }

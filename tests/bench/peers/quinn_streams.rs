@@ -1,4 +1,4 @@
-//! QUIC with a stream for each request, which is how one would begin.
+//! The naive QUIC baseline, with one stream per request.
 
 use bytes::Bytes;
 use quinn::Connection;
@@ -7,7 +7,7 @@ use super::quinn_echo::{Dialler, ONE_REQUEST};
 use crate::Failure;
 use crate::client::{Caller, Client, say, take_orders};
 
-/// The end that asks.
+/// Runs the client, which executes orders.
 pub(super) async fn ask(greeting: &str) -> Result<(), Failure> {
     let connection = Dialler::new(greeting)?.connect().await?;
     say("ready")?;
@@ -31,6 +31,6 @@ impl Caller for Streams {
         sender.write_all_chunks(&mut [Bytes::from_static(&[ONE_REQUEST]), payload.clone()]).await?;
         sender.finish()?;
         let answer = receiver.read_to_end(payload.len()).await?;
-        if answer == payload { Ok(()) } else { Err("another answer than the request".into()) }
+        if answer == payload { Ok(()) } else { Err("the response differs from the request".into()) }
     }
 }

@@ -1,4 +1,4 @@
-//! Requests with their length before them, one at a time on a stream of bytes: what TCP and TLS have in common.
+//! The echo protocol of the TCP and TLS baselines: length-prefixed requests, one at a time per connection.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
@@ -6,10 +6,10 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use crate::Failure;
 use crate::client::Caller;
 
-/// The longest request: a peer that is broken must not make the other end run out of memory.
+/// The maximum size of a request, so that a faulty peer cannot exhaust memory.
 const REQUEST_BYTES_MAX: usize = 1 << 20;
 
-/// Sends back whatever comes, until the stream ends.
+/// Echoes every frame until the stream ends.
 pub(super) async fn echo(stream: impl AsyncRead + AsyncWrite + Unpin) -> Result<(), Failure> {
     let mut stream = BufReader::new(stream);
     let mut frame = BytesMut::new();
@@ -21,7 +21,7 @@ pub(super) async fn echo(stream: impl AsyncRead + AsyncWrite + Unpin) -> Result<
     }
 }
 
-/// Puts a length and what follows it into the frame.
+/// Reads a payload of `length` bytes, and stores it in `frame` after its length prefix.
 async fn receive(
     stream: &mut (impl AsyncRead + Unpin),
     length: u32,
@@ -29,7 +29,7 @@ async fn receive(
 ) -> Result<(), Failure> {
     let bytes = usize::try_from(length)?;
     if bytes > REQUEST_BYTES_MAX {
-        return Err("a request is longer than any that was sent".into());
+        return Err("the frame exceeds the maximum request size".into());
     }
     frame.clear();
     frame.put_u32(length);
@@ -38,7 +38,7 @@ async fn receive(
     Ok(())
 }
 
-/// Whoever asks over a stream of its own.
+/// A caller with its own connection.
 pub(super) struct StreamCaller<S> {
     stream: BufReader<S>,
     frame: BytesMut,
@@ -59,6 +59,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Caller for StreamCaller
         self.stream.get_mut().flush().await?;
         let length = self.stream.read_u32().await?;
         receive(&mut self.stream, length, &mut self.frame).await?;
-        if self.frame[4..] == payload { Ok(()) } else { Err("another answer than the request".into()) }
+        if self.frame[4..] == payload { Ok(()) } else { Err("the response differs from the request".into()) }
     }
 }

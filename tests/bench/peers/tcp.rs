@@ -1,4 +1,4 @@
-//! TCP as it is: a connection for each caller, neither secret nor authenticated.
+//! The plain TCP baseline: one connection per caller, without encryption or authentication.
 
 use tokio::net::{TcpListener, TcpStream};
 
@@ -6,7 +6,7 @@ use super::stream_echo::{StreamCaller, echo};
 use crate::Failure;
 use crate::client::{Client, input_ends, say, take_orders};
 
-/// The end that answers.
+/// Runs the TCP echo server.
 pub(super) async fn serve() -> Result<(), Failure> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     say(&listener.local_addr()?.to_string())?;
@@ -21,7 +21,7 @@ pub(super) async fn serve() -> Result<(), Failure> {
     input_ends().await
 }
 
-/// The end that asks.
+/// Runs the client, which executes orders.
 pub(super) async fn ask(address: &str) -> Result<(), Failure> {
     say("ready")?;
     take_orders(Connections(address.to_owned())).await

@@ -1,4 +1,4 @@
-//! TLS over TCP: a connection for each caller, and bytes in bulk that both ends hash.
+//! The TLS baseline: one connection per caller, and bulk transfers that both ends hash.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,11 +16,11 @@ use crate::client::{Client, input_ends, say, take_orders};
 use crate::content::{CHUNK_BYTES, Content};
 use crate::order::{Figures, Order};
 
-/// What the first byte of a connection says of the rest.
+/// The first byte of a connection that carries calls. `BULK` marks a bulk transfer.
 const CALLS: u8 = b'c';
 const BULK: u8 = b'b';
 
-/// The end that answers.
+/// Runs the TLS echo server.
 pub(super) async fn serve() -> Result<(), Failure> {
     let identity = Identity::new()?;
     let acceptor = TlsAcceptor::from(Arc::new(identity.server()?));
@@ -42,7 +42,7 @@ pub(super) async fn serve() -> Result<(), Failure> {
     input_ends().await
 }
 
-/// Takes bytes, and answers with their hash.
+/// Receives a bulk transfer and responds with its hash.
 async fn receive(mut stream: server::TlsStream<TcpStream>) -> Result<(), Failure> {
     let mut left = usize::try_from(stream.read_u64().await?)?;
     let (mut hasher, mut buffer) = (blake3::Hasher::new(), vec![0; CHUNK_BYTES]);
@@ -50,7 +50,7 @@ async fn receive(mut stream: server::TlsStream<TcpStream>) -> Result<(), Failure
         let most = left.min(CHUNK_BYTES);
         let length = stream.read(&mut buffer[..most]).await?;
         if length == 0 {
-            return Err("the bytes broke off".into());
+            return Err("the connection closed during the transfer".into());
         }
         hasher.update(&buffer[..length]);
         left -= length;
@@ -59,7 +59,7 @@ async fn receive(mut stream: server::TlsStream<TcpStream>) -> Result<(), Failure
     Ok(stream.flush().await?)
 }
 
-/// The end that asks.
+/// Runs the client, which executes orders.
 pub(super) async fn ask(greeting: &str) -> Result<(), Failure> {
     let (address, pem) = greeted(greeting)?;
     let connector = TlsConnector::from(Arc::new(certificate::client(&pem)?));
@@ -95,7 +95,7 @@ impl Connections {
         let mut theirs = [0; 32];
         stream.read_exact(&mut theirs).await?;
         if *hasher.finalize().as_bytes() != theirs {
-            return Err("other bytes have arrived".into());
+            return Err("the server's hash differs from the client's".into());
         }
         Ok(Figures { bytes: bytes as f64, seconds: begin.elapsed().as_secs_f64(), ..Figures::default() })
     }
@@ -115,7 +115,7 @@ impl Client for Connections {
     async fn more(&self, order: &Order) -> Result<Figures, Failure> {
         match order {
             Order::Bulk { bytes } => self.bulk(*bytes).await,
-            _ => Err(format!("this peer does not know {order}").into()),
+            _ => Err(format!("this client does not support the order `{order}`").into()),
         }
     }
 }

@@ -1,5 +1,5 @@
-//! gRPC over TLS, by tonic: one channel, unary calls. Written by hand as its code generator would, so that nobody needs a
-//! compiler of protocol buffers.
+//! The gRPC baseline: unary calls over one TLS channel, using tonic. The code mirrors what tonic would
+//! generate, so that the build does not need `protoc`.
 
 use std::convert::Infallible;
 use std::task::{Context, Poll};
@@ -18,17 +18,17 @@ use super::certificate::{Identity, SERVER_NAME, greeted};
 use crate::Failure;
 use crate::client::{Caller, Client, input_ends, say, take_orders};
 
-/// The path of the one method.
+/// The path of the only RPC method.
 const PATH: &str = "/bench.Echo/Call";
 
-/// Request and answer.
+/// The request and response message.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Message {
     #[prost(bytes = "bytes", tag = "1")]
     payload: Bytes,
 }
 
-/// Answers a request with itself.
+/// The RPC method, which echoes its request.
 struct Echo;
 
 impl Service<Request<Message>> for Echo {
@@ -45,7 +45,7 @@ impl Service<Request<Message>> for Echo {
     }
 }
 
-/// The service as tonic's transport wants it.
+/// The HTTP service that tonic's transport serves.
 #[derive(Clone)]
 struct EchoServer;
 
@@ -66,7 +66,7 @@ impl Service<http::Request<Body>> for EchoServer {
     }
 }
 
-/// The end that answers.
+/// Runs the gRPC echo server.
 pub(super) async fn serve() -> Result<(), Failure> {
     let identity = Identity::new()?;
     let listener = TcpListener::bind("127.0.0.1:0").await?;
@@ -81,7 +81,7 @@ pub(super) async fn serve() -> Result<(), Failure> {
     }
 }
 
-/// The end that asks.
+/// Runs the client, which executes orders.
 pub(super) async fn ask(greeting: &str) -> Result<(), Failure> {
     let (address, pem) = greeted(greeting)?;
     let trust = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(pem)).domain_name(SERVER_NAME);
@@ -109,6 +109,6 @@ impl Caller for Stub {
         let request = Request::new(Message { payload: payload.clone() });
         let answer = self.0.unary(request, http::uri::PathAndQuery::from_static(PATH), codec).await?;
         let is_same = answer.into_inner().payload == payload;
-        if is_same { Ok(()) } else { Err("another answer than the request".into()) }
+        if is_same { Ok(()) } else { Err("the response differs from the request".into()) }
     }
 }

@@ -1,26 +1,26 @@
-//! What a row must hold.
+//! The performance target of a row.
 
 use std::fmt;
 
 use serde::{Serialize, Serializer};
 
-/// A bar, on the ratio of ours to the peer's or on our value itself.
+/// A target for the ratio of Phalanx's value to the baseline's, or for Phalanx's value itself.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Bar {
-    /// The ratio is at least this.
+    /// The ratio must be at least this value.
     RatioMin(f64),
-    /// The ratio is at most this.
+    /// The ratio must be at most this value.
     RatioMax(f64),
-    /// Our value is at least this.
+    /// Phalanx's value must be at least this value.
     ValueMin(f64),
-    /// Our value is at most this.
+    /// Phalanx's value must be at most this value.
     ValueMax(f64),
-    /// It is told, and promised nowhere.
+    /// The row is informational and has no target.
     Reported,
 }
 
 impl Bar {
-    /// Whether a row of these values holds it.
+    /// Returns whether Phalanx's value `ours` and its `ratio` to the baseline meet this target.
     pub(crate) fn holds(self, ours: f64, ratio: Option<f64>) -> bool {
         match self {
             Self::RatioMin(least) => ratio.is_some_and(|ratio| ratio >= least),
@@ -31,7 +31,7 @@ impl Bar {
         }
     }
 
-    /// Where it stands on the scale of ratios, if it is one.
+    /// Returns the target ratio, or `None` if the target is not a ratio.
     pub(crate) fn ratio(self) -> Option<f64> {
         match self {
             Self::RatioMin(ratio) | Self::RatioMax(ratio) => Some(ratio),

@@ -1,11 +1,11 @@
-//! The report as a table for people.
+//! Renders the report as a Markdown table.
 
 use std::fmt::Write;
 
 use super::bar::Bar;
 use super::row::{Row, rounded};
 
-/// The rows as a table of Markdown.
+/// Formats `rows` as a Markdown table.
 pub(crate) fn markdown(rows: &[Row]) -> String {
     let mut text = String::from(
         "| row | ours | peer | peer's | unit | ratio | least–most | bar | holds | notes |\n|---|--:|---|--:|---|--:|---|--:|---|---|\n",

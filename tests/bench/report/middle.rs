@@ -1,6 +1,7 @@
-//! The value in the middle: one round in which the machine did something else does not move it.
+//! The median, which one disturbed round cannot skew.
 
-/// The median; of an even number of values the mean of the two in the middle. `None` of nothing.
+/// Returns the median, or `None` if there are no values. For an even count, it is the mean of the two middle
+/// values.
 pub(crate) fn median(values: impl IntoIterator<Item = f64>) -> Option<f64> {
     let mut sorted: Vec<f64> = values.into_iter().collect();
     sorted.sort_by(f64::total_cmp);

@@ -1,4 +1,4 @@
-//! What a run has found: rows of ours beside a peer's, each with the bar that it must hold.
+//! The benchmark report. Each row compares Phalanx with a baseline (*peer*) and has a target (*bar*).
 
 mod bar;
 mod markdown;
@@ -15,15 +15,15 @@ pub(crate) use row::{Row, Unit};
 use serde::Serialize;
 pub(crate) use settling::settled;
 
-/// All rows of a run.
+/// The results of a benchmark run.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Report {
-    /// In the order in which they were measured.
+    /// The rows in the order in which they were measured.
     pub(crate) rows: Vec<Row>,
 }
 
 impl Report {
-    /// Whether each row holds its bar; a row that was not measured does not.
+    /// Returns whether every row meets its target. A row that could not be measured does not.
     pub(crate) fn holds(&self) -> bool {
         self.rows.iter().all(|row| row.holds)
     }

@@ -1,21 +1,22 @@
-//! The report as a picture: the ratio of each row on a logarithmic scale, and where its bar is.
+//! Renders the report as a chart of each row's ratio and target on a logarithmic scale.
 
 use std::fmt::Write;
 
 use super::bar::Bar;
 use super::row::{Row, rounded};
 
-/// The width of the picture, and the room beside the bars for names and numbers, in the picture's own units.
+/// The width of the chart in SVG units. `LEFT` and `RIGHT` are the margins for names and values.
 const WIDTH: f64 = 900.0;
 const LEFT: f64 = 230.0;
 const RIGHT: f64 = 90.0;
 
-/// A row of the picture, and the bar in it; the room above for the scale.
+/// The height of one row. `BAR` is the height of its bar, and `ABOVE` is the margin for the axis labels.
 const ROW: f64 = 26.0;
 const BAR: f64 = 16.0;
 const ABOVE: f64 = 30.0;
 
-/// The ratios that the scale reaches from and to: what lies beyond is drawn at its end, with its number.
+/// The lower end of the scale, which extends to `CEILING`. Ratios outside it are clamped, but labelled with
+/// their real value.
 const FLOOR: f64 = 0.01;
 const CEILING: f64 = 100.0;
 
@@ -23,7 +24,7 @@ const HOLDS: &str = "#15803d";
 const FAILS: &str = "#be123c";
 const REPORTED: &str = "#64748b";
 
-/// The rows that have a ratio, as SVG.
+/// Draws the rows that have a ratio as an SVG chart.
 pub(crate) fn plot(rows: &[Row]) -> String {
     let drawn: Vec<(&Row, f64)> = rows.iter().filter_map(|row| Some((row, row.ratio?))).collect();
     let height = ABOVE + ROW * drawn.len() as f64 + 8.0;
@@ -48,7 +49,7 @@ pub(crate) fn plot(rows: &[Row]) -> String {
     picture
 }
 
-/// Where a ratio is in the picture.
+/// Returns the horizontal position of a ratio.
 fn x(ratio: f64) -> f64 {
     let part = (ratio.clamp(FLOOR, CEILING) / FLOOR).log10() / (CEILING / FLOOR).log10();
     LEFT + part * (WIDTH - LEFT - RIGHT)
@@ -61,7 +62,7 @@ fn draw(picture: &mut String, y: f64, row: &Row, ratio: f64) {
         (_, false) => FAILS,
     };
     let (one, end) = (x(1.0), x(ratio));
-    // A ratio of exactly one is still to be seen.
+    // Use a minimum width, so that a ratio of exactly 1 is visible.
     let (from, width) = (one.min(end), (one - end).abs().max(1.0));
     let (text_y, name) = (y + 12.0, escaped(&row.name));
     let _ = writeln!(

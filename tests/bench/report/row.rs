@@ -1,4 +1,4 @@
-//! One line of the report.
+//! One row of the report.
 
 use std::fmt;
 
@@ -7,46 +7,46 @@ use serde::{Serialize, Serializer};
 use super::bar::Bar;
 use super::middle::median;
 
-/// What the values of a row count.
+/// The unit of a row's values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Unit {
-    /// Calls in a second; more is better.
+    /// Calls per second. Higher is better, as for the other throughput units.
     CallsPerSecond,
-    /// Cycles in a second.
+    /// Task cycles (start, event, stop) per second.
     CyclesPerSecond,
-    /// Events in a second.
+    /// Events per second.
     EventsPerSecond,
-    /// Messages that arrive in a second.
+    /// Delivered messages per second.
     MessagesPerSecond,
-    /// Files in a second.
+    /// Files per second.
     FilesPerSecond,
-    /// Records in a second.
+    /// Records per second.
     RecordsPerSecond,
-    /// Mebibytes in a second.
+    /// MiB per second.
     MebibytesPerSecond,
-    /// Microseconds; less is better.
+    /// Latency in microseconds. Lower is better, as for all units below.
     Microseconds,
-    /// Microseconds of a core for one call, both ends together.
+    /// CPU microseconds per call, for client and server together.
     CpuMicrosecondsPerCall,
-    /// Microseconds of a core for the start of one program, with those of the program.
+    /// CPU microseconds per program start, including the program itself.
     CpuMicrosecondsPerStart,
-    /// Microseconds of a core for one link, both ends together.
+    /// CPU microseconds per established link, for both ends together.
     CpuMicrosecondsPerLink,
-    /// Microseconds of a core in a second, for one worker.
+    /// CPU microseconds per second and worker.
     CpuMicrosecondsPerSecond,
-    /// Microseconds of a core for one message that arrives, the broker's alone.
+    /// The broker's CPU microseconds per delivered message.
     CpuMicrosecondsPerMessage,
-    /// Milliseconds.
+    /// Elapsed or CPU time in milliseconds.
     Milliseconds,
-    /// Kilobytes of memory for one worker.
+    /// Kilobytes of memory per worker.
     KilobytesPerWorker,
-    /// Kilobytes of memory for one client.
+    /// Kilobytes of memory per MQTT client.
     KilobytesPerClient,
-    /// Kilobytes of memory for one member.
+    /// Kilobytes of memory per member.
     KilobytesPerMember,
-    /// Bytes in a second for one member.
+    /// Bytes of network traffic per second and member.
     BytesPerSecondAndMember,
-    /// Hundredths of the time of one core.
+    /// CPU use as a percentage of one core.
     PercentOfACore,
 }
 
@@ -82,35 +82,36 @@ impl Serialize for Unit {
     }
 }
 
-/// Ours beside a peer's: medians of all rounds, and the median of the ratios of each round.
+/// A comparison of Phalanx with a baseline: the median of each over all rounds, and the median of the
+/// per-round ratios.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Row {
-    /// What is measured, and beside whom.
+    /// The name of the workload, often followed by that of the baseline, as in `calls_64/tcp`.
     pub(crate) name: String,
-    /// Our median.
+    /// The median of Phalanx's values.
     pub(crate) ours: Option<f64>,
-    /// Who is beside us; empty where the bar is on our value alone.
+    /// The name of the baseline, or empty if the row has none.
     pub(crate) peer: String,
-    /// The peer's median.
+    /// The median of the baseline's values.
     pub(crate) peer_value: Option<f64>,
-    /// The median of ours divided by the peer's of the same round.
+    /// The median of the per-round ratios of Phalanx's value to the baseline's.
     pub(crate) ratio: Option<f64>,
-    /// The least and the greatest of these ratios: how much the machine has disturbed them.
+    /// The lowest and highest per-round ratio, which show how noisy the run was.
     pub(crate) ratios: Option<(f64, f64)>,
-    /// What it must hold.
+    /// The row's target.
     pub(crate) bar: Bar,
-    /// Whether it does.
+    /// Whether the row meets its target.
     pub(crate) holds: bool,
-    /// What the values count.
+    /// The unit of `ours` and `peer_value`.
     pub(crate) unit: Unit,
-    /// How many rounds were measured.
+    /// The number of rounds measured.
     pub(crate) rounds: usize,
-    /// Why there is no value, or why it does not count; and what else is to be known of it.
+    /// Remarks on the row, such as why it has no value or why its value is invalid.
     pub(crate) notes: Vec<String>,
 }
 
 impl Row {
-    /// A row without values yet.
+    /// Creates a row without values.
     fn new(name: &str, peer: &str, unit: Unit, bar: Bar) -> Self {
         Self {
             name: name.to_owned(),
@@ -127,13 +128,13 @@ impl Row {
         }
     }
 
-    /// Ours and the peer's, round by round.
+    /// Creates a row from Phalanx's and the baseline's value in each round.
     pub(crate) fn compared(name: &str, peer: &str, unit: Unit, bar: Bar, rounds: &[(f64, f64)]) -> Self {
         let mut row = Self::new(name, peer, unit, bar);
         row.rounds = rounds.len();
         row.ours = median(rounds.iter().map(|(ours, _)| *ours));
         row.peer_value = median(rounds.iter().map(|(_, peer)| *peer));
-        // A peer that has done nothing leaves nothing to compare with.
+        // A baseline value of zero gives no usable ratio.
         let ratios: Vec<f64> = rounds.iter().map(|(ours, peer)| ours / peer).collect();
         row.ratio = median(ratios.iter().copied()).filter(|ratio| ratio.is_finite());
         let (least, most) = ratios
@@ -142,12 +143,12 @@ impl Row {
         row.ratios = row.ratio.map(|_| (least, most));
         row.holds = row.ours.is_some_and(|ours| row.ratio.is_some() && bar.holds(ours, row.ratio));
         if row.ratio.is_none() {
-            row.notes.push("there is nothing to divide by".to_owned());
+            row.notes.push("no ratio: the baseline is zero or was not measured".to_owned());
         }
         row
     }
 
-    /// Ours alone, round by round.
+    /// Creates a row without a baseline from Phalanx's value in each round.
     pub(crate) fn alone(name: &str, unit: Unit, bar: Bar, rounds: &[f64]) -> Self {
         let mut row = Self::new(name, "", unit, bar);
         row.rounds = rounds.len();
@@ -156,34 +157,35 @@ impl Row {
         row
     }
 
-    /// Whether the bar lies between the ratios of its rounds: then few of them say little, hold or not.
+    /// Returns whether the target lies between the lowest and highest per-round ratio. If so, a few rounds
+    /// cannot decide whether it is met.
     pub(crate) fn is_undecided(&self) -> bool {
         let within = |(bar, (least, most)): (f64, (f64, f64))| least < bar && bar < most;
         self.bar.ratio().zip(self.ratios).is_some_and(within)
     }
 
-    /// A row that could not be measured, and why.
+    /// Creates a row that could not be measured, with the reason as its note.
     pub(crate) fn missing(name: &str, peer: &str, unit: Unit, bar: Bar, why: &str) -> Self {
         let mut row = Self::new(name, peer, unit, bar);
         row.notes.push(why.to_owned());
         row
     }
 
-    /// The same row; it does not hold where `why` is something.
+    /// Marks the row as missing its target if `reason` is given, and adds the reason as a note.
     pub(crate) fn spoilt(mut self, why: Option<String>) -> Self {
         self.holds &= why.is_none();
         self.notes.extend(why);
         self
     }
 
-    /// The same row, with something more to be known of it.
+    /// Adds a note to the row.
     pub(crate) fn noting(mut self, note: impl Into<String>) -> Self {
         self.notes.push(note.into());
         self
     }
 }
 
-/// A number with three digits that count, and no more than people read.
+/// Formats a number with about three significant digits, keeping all digits before the decimal point.
 pub(crate) fn rounded(value: f64) -> String {
     match value.abs() {
         size if size >= 100.0 => format!("{value:.0}"),

@@ -1,9 +1,9 @@
-//! Rows whose bar is in doubt.
+//! Repeats measurements whose result is too close to the target to decide.
 
 use super::Row;
 
-/// Rows that were measured in so many rounds. Where the bar of one that is wanted lies between its rounds, all are measured anew in
-/// twice as many and one: these count then, whatever the first ones said.
+/// Measures a group of rows with `rounds` rounds. If a selected row has rounds on both sides of its target,
+/// measures the whole group again with `2 * rounds + 1` rounds and returns only those results.
 pub(crate) fn settled(
     rounds: usize,
     is_wanted: impl Fn(&Row) -> bool,
@@ -12,6 +12,6 @@ pub(crate) fn settled(
     let found = measure(rounds);
     let Some(row) = found.iter().find(|row| is_wanted(row) && row.is_undecided()) else { return found };
     let more = 2 * rounds + 1;
-    eprintln!("bench: {} has rounds on both sides of its bar: measures again, {more} rounds", row.name);
+    eprintln!("bench: {} has rounds on both sides of its target; repeating with {more} rounds", row.name);
     measure(more)
 }

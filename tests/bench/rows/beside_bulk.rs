@@ -1,4 +1,5 @@
-//! How long a small call takes while bulk goes to the same worker: no lane may wait for another.
+//! The latency of small calls during a bulk transfer to the same worker. The transfer must not block the
+//! calls.
 
 use crate::Failure;
 use crate::arguments::Arguments;
@@ -6,32 +7,33 @@ use crate::order::{Figures, Order};
 use crate::peers::{Pair, Peer};
 use crate::report::{Bar, Row, Unit, median};
 
-/// How long one round takes: longer than the time between two heartbeats, so that one is sent beside bulk.
+/// The duration of a round. It exceeds the heartbeat interval, so a heartbeat is sent during the transfer.
 const ROUND_MS: u64 = 6_000;
 
-/// What is sent before each round to learn how fast bulk is alone at that time.
+/// The size of the transfer that measures the standalone rate before each round.
 const SOLO_BYTES: u64 = 256 << 20;
 
-/// How fast bulk shall go beside calls, of what it does alone; and how fast it must have been. Where both want the same cores, it
-/// falls short of its pace.
+/// The rate limit of the transfer during calls, as a fraction of its standalone rate. `PACE_MIN` is the
+/// lowest fraction that is valid. The transfer falls short of its limit when it competes with the calls for
+/// CPU.
 const PACE: f64 = 0.9;
 const PACE_MIN: f64 = 0.7;
 
-/// How fast bulk goes beside calls.
+/// The rate limit of the transfer that runs during the calls.
 #[derive(Debug, Clone, Copy)]
 enum Speed {
-    /// At [`PACE`]: whoever sends takes care.
+    /// The sender limits the transfer to [`PACE`] times its standalone rate.
     Paced,
-    /// As fast as it can: whoever sends knows nothing of the calls, as between nodes of Erlang.
+    /// The sender has no limit, as between Erlang nodes.
     Unbounded,
 }
 
 impl Speed {
-    /// Calls beside as many bytes as take all of their time.
+    /// Returns an order whose transfer is large enough to last the whole round.
     fn order(self, alone: &Figures) -> Order {
         let solo = alone.bytes / alone.seconds;
         let (part, bytes_per_second) = match self {
-            // The rates are positive and far below what a u64 holds.
+            // The rate is positive and far below `u64::MAX`.
             Self::Paced => (PACE, (PACE * solo) as u64),
             Self::Unbounded => (1.0, u64::MAX),
         };
@@ -40,7 +42,8 @@ impl Speed {
     }
 }
 
-/// Beside a pair of QUIC that has a connection for each, and beside Erlang, which has one for both.
+/// Compares Phalanx with QUIC, which uses separate connections for calls and bulk, and with Erlang, which
+/// uses one for both.
 pub(super) fn calls_beside_bulk(arguments: &Arguments) -> Vec<Row> {
     let bars = [
         (Peer::Quinn, Speed::Paced, Bar::RatioMax(1.5)),
@@ -67,25 +70,26 @@ fn row(name: &str, peer: Peer, speed: Speed, bar: Bar, rounds: usize) -> Row {
     }
 }
 
-/// What is to be known of a rate, and why it does not count, if so.
+/// Returns a note with the transfer's rate, and a reason to invalidate the row if the rate was too low.
 fn told_rate(whose: &str, rounds: &[Round]) -> (String, Option<String>) {
     let of = |figure: fn(&Round) -> f64| median(rounds.iter().map(figure)).unwrap_or(0.0);
     let rate = of(|round| round.beside.mebibytes_per_second());
     let solo = of(|round| round.alone.mebibytes_per_second());
-    let note = format!("bulk of {whose} at {rate:.0} of {solo:.0} MiB/s");
-    let spoilt = (of(Round::part) < PACE_MIN).then(|| format!("bulk of {whose} was too slow to count"));
+    let note = format!("transfer ({whose}): {rate:.0} MiB/s, {solo:.0} MiB/s without calls");
+    let spoilt =
+        (of(Round::part) < PACE_MIN).then(|| format!("transfer ({whose}) was too slow for a valid result"));
     (note, spoilt)
 }
 
-/// One round of ours or of the peer's.
+/// The measurements of one system in one round.
 struct Round {
-    /// Bulk just before, without calls beside it.
+    /// The transfer without calls, measured just before the transfer with calls.
     alone: Figures,
     beside: Figures,
 }
 
 impl Round {
-    /// How fast bulk was beside calls, of what it did alone.
+    /// Returns the transfer's rate during calls as a fraction of its standalone rate.
     fn part(&self) -> f64 {
         self.beside.mebibytes_per_second() / self.alone.mebibytes_per_second()
     }
@@ -99,7 +103,7 @@ impl Round {
 
 fn measure(peer: Peer, speed: Speed, rounds: usize) -> Result<Vec<(Round, Round)>, Failure> {
     let (mut ours, mut theirs) = (Pair::start(Peer::Ours)?, Pair::start(peer)?);
-    // The first one warms up.
+    // Warm up with one transfer.
     for pair in [&mut ours, &mut theirs] {
         pair.measure(&Order::Bulk { bytes: SOLO_BYTES })?;
     }

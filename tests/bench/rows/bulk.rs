@@ -1,4 +1,4 @@
-//! A gibibyte from memory to memory, hashed at both ends, and found to be the same.
+//! The throughput of a 1 GiB transfer from memory to memory, verified by a hash at both ends.
 
 use super::rounds::{beside, each};
 use crate::arguments::Arguments;
@@ -6,13 +6,13 @@ use crate::order::{Figures, Order};
 use crate::peers::Peer;
 use crate::report::{Bar, Row, Unit};
 
-/// How much is sent, and how much before the first round.
+/// The size of the transfer in each round.
 const BYTES: u64 = 1 << 30;
 const WARM_UP_BYTES: u64 = 128 << 20;
 
-/// Beside TLS and QUIC.
+/// Compares bulk throughput with TLS and with QUIC.
 pub(super) fn bulk_1gib(arguments: &Arguments) -> Vec<Row> {
-    // Beside QUIC ours has nothing else: it is what goes where only UDP gets through.
+    // Against QUIC, disable Phalanx's TCP transports, as in a network that only allows UDP.
     let bars =
         [(Peer::Ours, Peer::Tls, Bar::RatioMin(0.7)), (Peer::OursOverUdp, Peer::Quinn, Bar::RatioMin(0.9))];
     let named = bars.map(|(ours, peer, bar)| ((ours, peer), bar, format!("bulk_1gib/{peer}")));

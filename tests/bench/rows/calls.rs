@@ -1,4 +1,4 @@
-//! Requests and their answers: how many in a second, how long one takes, what one costs.
+//! The throughput, latency and CPU cost of requests.
 
 use super::rounds::{beside, each};
 use crate::arguments::Arguments;
@@ -6,17 +6,17 @@ use crate::order::{Figures, Order};
 use crate::peers::Peer;
 use crate::report::{Bar, Row, Unit};
 
-/// How long one round takes, and how long both ends run before the first.
+/// The duration of one round.
 const ROUND_MS: u64 = 1_500;
 const WARM_UP_MS: u64 = 700;
 
-/// How many call at one time where it is about their number.
+/// The number of concurrent callers in the throughput rows.
 const CONCURRENCY: usize = 64;
 
 /// The size of a small request.
 const SMALL_BYTES: usize = 64;
 
-/// All other peers, and ours with callers elsewhere.
+/// All baselines, plus Phalanx with callers on the application's runtime.
 const PEERS: [Peer; 8] = [
     Peer::Tcp,
     Peer::Tls,
@@ -28,7 +28,7 @@ const PEERS: [Peer; 8] = [
     Peer::OursElsewhere,
 ];
 
-/// One kind of load, beside one peer.
+/// A call workload and the value that its rows report.
 struct Kind {
     name: &'static str,
     concurrency: usize,
@@ -56,7 +56,7 @@ impl Kind {
     }
 }
 
-/// 64 callers of 64 bytes.
+/// Measures throughput with 64 callers and 64-byte requests.
 pub(super) fn calls_64(arguments: &Arguments) -> Vec<Row> {
     let bar = |peer| match peer {
         Peer::Tonic => Bar::RatioMin(5.0),
@@ -71,7 +71,7 @@ pub(super) fn calls_64(arguments: &Arguments) -> Vec<Row> {
     kind.measure(arguments, &PEERS)
 }
 
-/// One caller: the median of how long a call takes.
+/// Measures median latency with one caller.
 pub(super) fn calls_1(arguments: &Arguments) -> Vec<Row> {
     let bar = |peer| match peer {
         Peer::Quinn => Bar::RatioMax(1.15),
@@ -82,7 +82,7 @@ pub(super) fn calls_1(arguments: &Arguments) -> Vec<Row> {
     Kind { name: "calls_1", concurrency: 1, bytes: SMALL_BYTES, unit, figure, bar }.measure(arguments, &PEERS)
 }
 
-/// 64 callers of four kibibytes.
+/// Measures throughput with 64 callers and 4 KiB requests.
 pub(super) fn calls_4k(arguments: &Arguments) -> Vec<Row> {
     let (unit, figure) = (Unit::CallsPerSecond, Figures::rate);
     let bar = |_| Bar::Reported;
@@ -90,7 +90,7 @@ pub(super) fn calls_4k(arguments: &Arguments) -> Vec<Row> {
     kind.measure(arguments, &PEERS)
 }
 
-/// 64 callers whose requests wait for another task of the worker, beside those that are answered at once.
+/// Compares a handler that waits for another task with one that responds immediately, using 64 callers.
 pub(super) fn handlers(arguments: &Arguments) -> Vec<Row> {
     let order = |duration_ms| Order::Calls { concurrency: CONCURRENCY, bytes: SMALL_BYTES, duration_ms };
     let (name, peer, unit, bar) = ("handlers", "at once", Unit::CallsPerSecond, Bar::RatioMin(0.7));
@@ -102,7 +102,7 @@ pub(super) fn handlers(arguments: &Arguments) -> Vec<Row> {
     }]
 }
 
-/// What a call costs, both ends together.
+/// Measures the CPU time per call, for client and server together.
 pub(super) fn calls_cpu(arguments: &Arguments) -> Vec<Row> {
     let bar = |_| Bar::RatioMax(2.0);
     let (unit, figure) = (Unit::CpuMicrosecondsPerCall, Figures::cpu_us_per_call);

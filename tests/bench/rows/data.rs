@@ -1,4 +1,5 @@
-//! Objects with three copies: a large one beside a file that is sent to three workers, and small ones beside `rsync`.
+//! Writing objects with three replicas. A large object is compared with sending a file to three workers, and
+//! small objects with `rsync`.
 
 use std::cell::RefCell;
 use std::fs;
@@ -19,13 +20,13 @@ use crate::report::{Bar, Row, Unit};
 
 const LARGE_BYTES: u64 = 1 << 30;
 
-/// How many small ones there are, of 10 KiB.
+/// The number of 10 KiB objects.
 const SMALL: usize = 10_000;
 
-/// How many folders `rsync` fills, at one time.
+/// The number of directories that `rsync` fills in parallel.
 const FOLDERS: usize = 3;
 
-/// An object of a gibibyte beside the same file at three workers.
+/// Compares writing a 1 GiB object with sending the same file to three workers.
 pub(super) fn data_1gib(arguments: &Arguments) -> Vec<Row> {
     let (name, peer, unit, bar) = ("data_1gib", "cp", Unit::MebibytesPerSecond, Bar::RatioMin(0.8));
     vec![match large(arguments.rounds) {
@@ -34,7 +35,7 @@ pub(super) fn data_1gib(arguments: &Arguments) -> Vec<Row> {
     }]
 }
 
-/// Ten thousand objects beside ten thousand files that `rsync` writes into three folders.
+/// Compares writing 10,000 objects with copying 10,000 files to three directories with `rsync`.
 pub(super) fn data_10k(arguments: &Arguments) -> Vec<Row> {
     let (name, peer, unit, bar) = ("data_10k", "rsync", Unit::FilesPerSecond, Bar::RatioMin(3.0));
     vec![match small(arguments.rounds) {
@@ -61,7 +62,7 @@ fn large(rounds: usize) -> Result<Rounds, Failure> {
     let sent = || {
         let figures =
             stores.borrow_mut().measure(&Order::FanOut { from: from.clone(), to: "sent".into() })?;
-        // What is there already would be replaced, which is other work.
+        // Delete the files, because replacing them would be a different workload in the next round.
         for worker in fs::read_dir(place.path().join("workers"))? {
             fs::remove_dir_all(worker?.path().join("data/sent"))?;
         }
@@ -85,7 +86,7 @@ fn small(rounds: usize) -> Result<Rounds, Failure> {
     in_turn(rounds, objects, || by_rsync(&rsync, &source, place.path()))
 }
 
-/// The processes, warm.
+/// Starts the storage cluster and warms it up.
 fn started(place: &Path) -> Result<Stores, Failure> {
     let mut stores = Stores::start(&place.join("workers"))?;
     let first = place.join("first");
@@ -103,7 +104,7 @@ fn by_rsync(rsync: &Path, source: &Path, place: &Path) -> Result<Figures, Failur
     let started = started.collect::<Result<Vec<Child>, _>>()?;
     for mut copying in started {
         if !copying.wait()?.success() {
-            return Err("rsync has failed".into());
+            return Err("rsync failed".into());
         }
     }
     let seconds = begin.elapsed().as_secs_f64();

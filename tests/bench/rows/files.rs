@@ -1,4 +1,4 @@
-//! Ten thousand small files: in one transfer, and each by itself.
+//! Sending many small files in one transfer, compared with one transfer per file.
 
 use std::fs;
 use std::path::Path;
@@ -10,10 +10,10 @@ use crate::order::{Figures, Order};
 use crate::peers::Cluster;
 use crate::report::{Bar, Row, Unit};
 
-/// How many files go in one transfer.
+/// The number of files in the single transfer.
 const FILES: usize = 10_000;
 
-/// How many of them go each by itself: enough to know how long one takes.
+/// The number of files sent individually. This is enough to measure the time per file.
 const FILES_APART: usize = 1_000;
 
 const FILE_BYTES: usize = 10 << 10;
@@ -21,7 +21,7 @@ const FILE_BYTES: usize = 10 << 10;
 const NAME: &str = "files_10k";
 const PEER: &str = "one put each";
 
-/// One `put` of a folder beside a `put` of each file.
+/// Compares one `put` of a directory with one `put` per file.
 pub(super) fn files_10k(arguments: &Arguments) -> Vec<Row> {
     let (unit, bar) = (Unit::FilesPerSecond, Bar::RatioMin(3.0));
     vec![match measure(arguments.rounds) {
@@ -42,7 +42,7 @@ fn measure(rounds: usize) -> Result<Rounds, Failure> {
     let pair = std::cell::RefCell::new(&mut pair);
     let put = |order: &Order, to: &str| -> Result<Figures, Failure> {
         let figures = pair.borrow_mut().measure(order)?;
-        // What is there already would be replaced, which is other work.
+        // Delete the files, because replacing them would be a different workload in the next round.
         fs::remove_dir_all(root.join(to))?;
         Ok(figures)
     };
@@ -55,7 +55,7 @@ fn measure(rounds: usize) -> Result<Rounds, Failure> {
 pub(super) fn fill(folder: &Path, count: usize) -> Result<(), Failure> {
     fs::create_dir(folder)?;
     for number in 0..count {
-        // No two alike.
+        // Give each file different content.
         let content = number.to_le_bytes().repeat(FILE_BYTES / size_of::<usize>());
         fs::write(folder.join(number.to_string()), content)?;
     }

@@ -1,5 +1,5 @@
-//! Ten thousand workers: how soon they are there, what they cost while they have nothing to do, and what becomes of them when a
-//! control node is killed or joins.
+//! A cluster of 10,000 workers: the time to connect, the idle cost, and the effect of killing or adding a
+//! control node.
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -16,20 +16,22 @@ const CONTROLS: usize = 4;
 const WORKERS: usize = 10_000;
 const REATTACHING: usize = 1_000;
 
-/// How many of them are asked all the time while a control node is killed or joins.
+/// The number of workers that are called continuously while a control node is killed or joins.
 const BUSY: usize = 100;
 
-/// What comes with the begin is over by then: handovers, once the cluster has been at rest for ten seconds.
+/// How long to wait for startup activity to end. Rebalancing starts after the cluster has been stable for 10
+/// s.
 const SETTLE: Duration = Duration::from_secs(30);
 
-/// How long they are watched at rest: four beats to each.
+/// How long to measure the idle cluster: four heartbeats per worker.
 const REST: Duration = Duration::from_secs(20);
 
-/// How long a caller asks them all in turn, and how long when a control node is killed or joins meanwhile.
+/// How long to call the workers in the undisturbed cluster. `CHANGED_MS` is the duration while a control node
+/// is killed or joins.
 const QUIET_MS: u64 = 10_000;
 const CHANGED_MS: u64 = 30_000;
 
-/// From nothing to ready, at rest, and again.
+/// Measures the time until all workers are ready, their idle memory and CPU cost, and the time to reconnect.
 pub(super) fn workers_10k(_: &Arguments) -> Vec<Row> {
     let kinds = [
         ("workers_10k/ready", Unit::Milliseconds, Bar::ValueMax(40_000.0)),
@@ -61,7 +63,7 @@ fn measure() -> Result<[f64; 4], Failure> {
     Ok([ready_ms, memory_kb, rest_percent, reattach_ms])
 }
 
-/// One of four is killed.
+/// Measures failover after one of four control nodes is killed.
 pub(super) fn kill_control(_: &Arguments) -> Vec<Row> {
     let disturbed = disturb(CONTROLS, |fleet| fleet.kill(CONTROLS - 1));
     let slowest = |name, found: fn(&Disturbed) -> Figures, ms_max| {
@@ -82,13 +84,13 @@ pub(super) fn kill_control(_: &Arguments) -> Vec<Row> {
     rows
 }
 
-/// A fourth one joins three, and is given its share of the workers.
+/// Measures rebalancing after a fourth control node joins.
 pub(super) fn join_control(_: &Arguments) -> Vec<Row> {
     let (share, p99) = ("join_control/share", "join_control/quiet_p99");
     rows((share, Bar::Reported), (p99, Bar::Reported), disturb(CONTROLS - 1, Fleet::join))
 }
 
-/// How long a change took, and what callers have seen of it.
+/// Builds the rows for the duration of a membership change and for the callers' p99 latency during it.
 fn rows(
     (change, change_bar): (&str, Bar),
     (p99, p99_bar): (&str, Bar),
@@ -114,10 +116,11 @@ fn rows(
 
 struct Disturbed {
     change_ms: f64,
-    /// Calls to all workers in turn before the change, and from a second before it on.
+    /// Calls that cycle through all workers before the change. `during` has the same from one second before
+    /// the change on.
     quiet: Figures,
     found: Figures,
-    /// Calls to a few workers, each of which has one every tenth of a second.
+    /// Calls that cycle through [`BUSY`] workers, reaching each every 100 ms.
     busy: Figures,
 }
 

@@ -1,4 +1,4 @@
-//! What it costs to ask at a control node that does not host the worker: it asks the one that does.
+//! The cost of calling a worker through a control node that does not own it and must forward the call.
 
 use super::rounds::{Rounds, each, in_turn};
 use crate::Failure;
@@ -7,29 +7,29 @@ use crate::order::{Figures, Order};
 use crate::peers::{Cluster, Pair, Peer};
 use crate::report::{Bar, Row, Unit};
 
-/// How long one round takes, and how long all nodes run before the first.
+/// The duration of one round.
 const ROUND_MS: u64 = 1_500;
 const WARM_UP_MS: u64 = 700;
 
-/// One caller for how long a call takes, many for how many there are.
+/// The number of callers: one to measure latency, and 64 to measure throughput.
 const CONCURRENCY: [usize; 2] = [1, 64];
 
 const BYTES: usize = 64;
 
-/// Whom a call that takes the longer way is compared with.
+/// The baseline for forwarded calls.
 #[derive(Clone, Copy)]
 enum Beside {
-    /// The same worker, asked at its own control node.
+    /// The same worker, called through its owner.
     Direct,
-    /// NATS, where a server is between the ends of each call too.
+    /// NATS, which also has a process between the caller and the responder.
     Nats,
 }
 
 impl Beside {
-    /// Its name, and the bars for how long a call takes and how many there are.
+    /// Returns the baseline's name and the targets for latency and throughput.
     fn terms(self) -> (&'static str, [Bar; 2]) {
         match self {
-            // What makes direct calls faster makes these ratios worse, though no call takes longer.
+            // No targets, because faster direct calls would worsen these ratios without slowing any call.
             Self::Direct => ("direct", [Bar::Reported, Bar::Reported]),
             Self::Nats => ("nats", [Bar::RatioMax(1.5), Bar::RatioMin(1.0)]),
         }
@@ -75,7 +75,7 @@ impl Beside {
     }
 }
 
-/// The same worker asked at another control node, beside both.
+/// Compares forwarded calls with direct calls and with NATS.
 pub(super) fn calls_forwarded(arguments: &Arguments) -> Vec<Row> {
     [Beside::Direct, Beside::Nats].into_iter().flat_map(|beside| beside.rows(arguments.rounds)).collect()
 }

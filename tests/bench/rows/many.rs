@@ -1,4 +1,4 @@
-//! Fifty thousand workers: whether each of them costs its control node what it does among ten thousand.
+//! Checks that a worker costs the control nodes no more in a cluster of 50,000 than in one of 10,000.
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -14,13 +14,13 @@ const CONTROLS: usize = 4;
 const FEW: usize = 10_000;
 const MANY: usize = 50_000;
 
-/// What comes with the begin is over by then.
+/// How long to wait for startup activity to end.
 const SETTLE: Duration = Duration::from_secs(40);
 
-/// How long they are watched at rest: two beats to each.
+/// How long to measure the idle cluster: two heartbeats per worker.
 const REST: Duration = Duration::from_secs(50);
 
-/// What one worker costs all control nodes together.
+/// The cost of one idle worker, summed over all control nodes.
 struct Cost {
     memory_kb: f64,
     cpu_us_per_second: f64,

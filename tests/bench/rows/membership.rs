@@ -1,4 +1,4 @@
-//! Sixty-four members that find each other, are at rest, and lose one, beside as many agents of Serf.
+//! Compares 64 Phalanx members with 64 Serf agents: joining, idling and detecting a failure.
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -10,18 +10,18 @@ use crate::order::Order;
 use crate::peers::{MEMBERS, Side, is_apart};
 use crate::report::{Bar, Row, Unit};
 
-/// How many rounds there are at most: each of them waits for a death to be seen, twice.
+/// The maximum number of rounds. Rounds are slow, because each waits for failure detection on both sides.
 const ROUNDS_MAX: usize = 3;
 
-/// What comes with the begin is over by then.
+/// How long to wait for startup activity to end.
 const SETTLE: Duration = Duration::from_secs(5);
 
-/// How long they are watched at rest.
+/// How long to measure idle traffic.
 const REST_MS: u64 = 10_000;
 
 const PEER: &str = "serf";
 
-/// What one side has done in one round.
+/// The measurements of one side in one round.
 struct Found {
     view_ms: f64,
     kill_ms: f64,
@@ -29,7 +29,7 @@ struct Found {
     memory_kb: f64,
 }
 
-/// One row of all that is found.
+/// The definition of one row of the membership benchmark.
 struct Kind {
     name: &'static str,
     unit: Unit,
@@ -64,7 +64,7 @@ const KINDS: [Kind; 4] = [
     },
 ];
 
-/// They meet, rest, and lose one.
+/// Measures join time, idle traffic, memory use and failure detection time.
 pub(super) fn membership_64(arguments: &Arguments) -> Vec<Row> {
     match measure(arguments.rounds.min(ROUNDS_MAX)) {
         Ok(rounds) => KINDS.iter().map(|kind| kind.row(&rounds)).collect(),
@@ -80,17 +80,13 @@ impl Kind {
         let Self { name, unit, bar, figure } = *self;
         let is_traffic = unit == Unit::BytesPerSecondAndMember;
         if is_traffic && !is_apart() {
-            // What others of the machine say meanwhile can be more than what is measured.
-            return Row::missing(name, PEER, unit, bar, "no network can be made for each side alone");
+            // On the host's loopback interface, unrelated traffic could exceed the members' own.
+            return Row::missing(name, PEER, unit, bar, "cannot create a network namespace for each side");
         }
         let each: Vec<(f64, f64)> =
             rounds.iter().map(|(ours, theirs)| (figure(ours), figure(theirs))).collect();
         let row = Row::compared(name, PEER, unit, bar, &each);
-        if is_traffic {
-            row.noting("all that loopback carries, in a network of its own for each side")
-        } else {
-            row
-        }
+        if is_traffic { row.noting("all loopback traffic in each side's network namespace") } else { row }
     }
 }
 

@@ -1,4 +1,4 @@
-//! What is measured: one file for each group of rows that share their processes.
+//! The workloads. Each module measures groups of related rows.
 
 mod beside_bulk;
 mod bulk;
@@ -23,28 +23,28 @@ mod tasks;
 use crate::arguments::Arguments;
 use crate::report::{Row, settled};
 
-/// Rows that are measured together.
+/// A group of rows that are measured together.
 pub(crate) struct Group {
-    /// What the names of its rows begin with.
+    /// The common prefix of the group's row names.
     pub(crate) name: &'static str,
-    /// Measures those that are asked for; what fails is a row that says so.
+    /// Measures the group's selected rows. Errors are reported as rows without values.
     pub(crate) measure: fn(&Arguments) -> Vec<Row>,
 }
 
 impl Group {
-    /// Measures its rows, in more rounds where a bar is in doubt.
+    /// Measures the group's rows, repeating with more rounds if a result is undecided.
     pub(crate) fn settled(&self, arguments: &Arguments) -> Vec<Row> {
         let measure = |rounds| (self.measure)(&arguments.in_rounds(rounds));
         settled(arguments.rounds, |row| arguments.wants(&row.name), measure)
     }
 
-    /// Whether one of these may begin the name of one of its rows.
+    /// Returns whether any of the prefixes in `rows` can match a row of this group.
     pub(crate) fn is_wanted(&self, rows: &[String]) -> bool {
         rows.iter().any(|row| row.starts_with(self.name) || self.name.starts_with(row.as_str()))
     }
 }
 
-/// In their order.
+/// All groups, in the order in which they run.
 pub(crate) const GROUPS: &[Group] = &[
     Group { name: "calls_64", measure: calls::calls_64 },
     Group { name: "calls_1", measure: calls::calls_1 },

@@ -1,4 +1,4 @@
-//! Control nodes as a broker of MQTT: how many messages arrive in a second, and what one costs the broker.
+//! Control nodes as an MQTT broker: throughput, latency and CPU time per message.
 
 use std::iter::zip;
 
@@ -7,26 +7,27 @@ use crate::order::{Figures, Order};
 use crate::peers::{Broker, Clients, Serving};
 use crate::report::{Bar, Row, Unit, median};
 
-/// How long one round takes, and how long messages go before the first.
+/// The duration of one round.
 const ROUND_MS: u64 = 1_500;
 const WARM_UP_MS: u64 = 700;
 
-/// How many messages of QoS 1 a publisher has under way at most: as many as each broker gives a subscriber.
+/// The maximum number of QoS 1 messages in flight per publisher. Every broker uses the same window for a
+/// subscriber.
 const WINDOW: u32 = 32;
 
-/// Beside whom. The first one has the bars.
+/// The baseline brokers. The targets apply only to the first.
 const PEERS: [(&str, Broker); 2] = [("mosquitto", Broker::Mosquitto), ("rumqttd", Broker::Rumqttd)];
 
-/// Who publishes to whom, and what of it is told.
+/// An arrangement of publishers and subscribers, and the metrics reported for it.
 pub(super) struct Kind {
     name: &'static str,
-    /// Publishers and subscribers.
+    /// The number of publishers and the number of subscribers.
     clients: (usize, usize),
-    /// How many messages a publisher writes at one time where they go as fast as they arrive, and how many such batches are under way.
+    /// The batch size and the number of batches in flight when measuring throughput.
     fast: (u32, u32),
-    /// How many messages all publishers write in a second, one by one, where the broker's time is counted.
+    /// The total messages per second when measuring the broker's CPU time. They are written one by one.
     paced: u32,
-    /// How many control nodes there are: publishers are at the first one, subscribers at the last.
+    /// The number of control nodes. Publishers connect to the first, and subscribers to the last.
     nodes: usize,
     told: &'static [Told],
 }
@@ -41,7 +42,7 @@ pub(super) const ONE: Kind = Kind {
     told: &[RATE, CPU, ALONE],
 };
 
-/// Sixty-four such pairs.
+/// 64 pairs of a publisher and a subscriber.
 pub(super) const PAIRS: Kind =
     Kind { name: "mqtt_64", clients: (64, 64), fast: (4, 4), paced: 8_000, nodes: 1, told: &[RATE, CPU] };
 
@@ -59,7 +60,7 @@ pub(super) const FAN_IN: Kind = Kind {
 pub(super) const FAN_OUT: Kind =
     Kind { name: "mqtt_fan_out", clients: (1, 1_000), fast: (4, 4), paced: 20, nodes: 1, told: &[RATE, CPU] };
 
-/// Pairs whose two ends are at different control nodes, beside one node of the others.
+/// 64 pairs whose publisher and subscriber connect to different control nodes. The baselines use one broker.
 pub(super) const ACROSS: Kind = Kind {
     name: "mqtt_across",
     clients: (64, 64),
@@ -69,17 +70,17 @@ pub(super) const ACROSS: Kind = Kind {
     told: &[Told { bar: Bar::RatioMin(0.5), ..RATE }],
 };
 
-/// What a row tells.
+/// A value that is reported for a scenario, and the load that measures it.
 pub(super) struct Told {
     name: &'static str,
-    /// How many messages a publisher writes at one time, how many such batches are under way, and how many there are in a second.
+    /// Returns the batch size, the number of batches in flight and the batches per second (0 for no limit).
     pattern: fn(&Kind) -> (u32, u32, u32),
     figure: fn(&Figures) -> f64,
     unit: Unit,
     bar: Bar,
 }
 
-/// As fast as they arrive.
+/// Throughput at full speed.
 const RATE: Told = Told {
     name: "",
     pattern: |kind| (kind.fast.0, kind.fast.1, 0),
@@ -88,7 +89,8 @@ const RATE: Told = Told {
     bar: Bar::RatioMin(1.0),
 };
 
-/// At a pace that each broker bears: a busy one takes many at one time, which costs less.
+/// CPU time per message at a rate that every broker sustains. A saturated broker batches messages, which
+/// would lower the cost.
 const CPU: Told = Told {
     name: "_cpu",
     pattern: |kind| (1, WINDOW, kind.paced),
@@ -97,7 +99,7 @@ const CPU: Told = Told {
     bar: Bar::RatioMax(1.2),
 };
 
-/// One at a time.
+/// Median latency with one message in flight.
 const ALONE: Told = Told {
     name: "_p50",
     pattern: |_| (1, 1, 0),
@@ -106,11 +108,11 @@ const ALONE: Told = Told {
     bar: Bar::Reported,
 };
 
-/// The clients of one broker, or why there are none any more.
+/// The clients of one broker, or the error that ended its measurement.
 type Side<'a> = Result<Clients<'a>, String>;
 
 impl Kind {
-    /// All rows of these clients that are asked for.
+    /// Measures the selected rows of this scenario.
     pub(super) fn measure(&self, arguments: &Arguments) -> Vec<Row> {
         let is_wanted = |qos, told, peer| arguments.wants(&self.row(qos, told, peer));
         let wants = |peer| [0, 1].iter().any(|qos| self.told.iter().any(|told| is_wanted(*qos, told, peer)));
@@ -152,7 +154,7 @@ impl Kind {
         Order::Messages { batch, batches, per_second, duration_ms }
     }
 
-    /// Lets all clients connect, and the broker warm up.
+    /// Connects all clients and warms up the broker.
     fn connect<'a>(&self, broker: Result<&'a Serving, &String>, qos: u8) -> Side<'a> {
         let broker = broker.map_err(String::clone)?;
         let warm = Clients::connect(broker, self.clients, qos).and_then(|mut clients| {
@@ -163,7 +165,7 @@ impl Kind {
     }
 }
 
-/// What each side has done in each round. One that fails has ended.
+/// Runs `order` on each broker in turn for `rounds` rounds. A broker that fails is skipped from then on.
 fn in_turn(sides: &mut [Side<'_>], order: &Order, rounds: usize) -> Vec<Result<Vec<Figures>, String>> {
     let mut found: Vec<Vec<Figures>> = sides.iter().map(|_| Vec::new()).collect();
     for _ in 0..rounds {

@@ -1,17 +1,17 @@
-//! What a client of MQTT that says nothing takes of a broker's memory.
+//! The broker's memory use per idle MQTT client.
 
 use crate::Failure;
 use crate::arguments::Arguments;
 use crate::peers::{Broker, Clients};
 use crate::report::{Bar, Row, Unit};
 
-/// How many clients rest, each with a subscription of its own.
+/// The number of idle clients, each with its own subscription.
 const CLIENTS: usize = 4_000;
 
-/// How many come before them: what the first ones take is the broker's.
+/// The number of clients that connect before the measurement, to exclude the broker's one-time allocations.
 const FIRST: usize = 100;
 
-/// The memory of the broker's own; what the kernel has for each connection is no process's.
+/// Measures the broker's anonymous memory per client. Kernel memory for the connections is not included.
 pub(super) fn mqtt_idle(arguments: &Arguments) -> Vec<Row> {
     let peers = [("mosquitto", Broker::Mosquitto), ("rumqttd", Broker::Rumqttd)];
     let named = peers.map(|(peer, broker)| (format!("mqtt_idle/{peer}"), peer, broker));
@@ -28,7 +28,7 @@ pub(super) fn mqtt_idle(arguments: &Arguments) -> Vec<Row> {
     wanted.into_iter().map(row).collect()
 }
 
-/// What each client takes.
+/// Returns the broker's memory use per client, in kilobytes.
 fn kilobytes(broker: Broker) -> Result<f64, Failure> {
     let broker = broker.start()?;
     let _first = Clients::connect(&broker, (0, FIRST), 0)?;

@@ -1,4 +1,4 @@
-//! The demonstration in a network that carries no UDP: everything by TLS over TCP, and then by WebSocket.
+//! Runs the cluster demo in a network without UDP, first over TLS and then over WebSocket.
 
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -10,23 +10,23 @@ use crate::arguments::Arguments;
 use crate::peers::without_udp;
 use crate::report::{Bar, Row, Unit};
 
-/// How long the demonstration may take: it kills two nodes, adds two, and works meanwhile.
+/// The time limit of the demo, which kills two nodes and adds two while it runs tasks.
 const DEMO_MAX_MS: f64 = 240_000.0;
 
-/// Nodes of the cluster find out by themselves which transport gets through.
+/// Measures the demo's run time. The nodes must discover on their own which transport works.
 pub(super) fn no_udp(arguments: &Arguments) -> Vec<Row> {
     let (unit, bar) = (Unit::Milliseconds, Bar::ValueMax(DEMO_MAX_MS));
     let ways = [("no_udp/tls", "tls"), ("no_udp/wss", "wss")];
     let wanted = ways.into_iter().filter(|(name, _)| arguments.wants(name));
     wanted
         .map(|(name, way)| match demonstrate(way) {
-            Ok(took_ms) => Row::alone(name, unit, bar, &[took_ms]).noting("the demonstration has passed"),
+            Ok(took_ms) => Row::alone(name, unit, bar, &[took_ms]).noting("the demo passed"),
             Err(error) => Row::missing(name, "", unit, bar, &error.to_string()),
         })
         .collect()
 }
 
-/// Runs the demonstration; says how long it took, in milliseconds.
+/// Runs the demo and returns its duration in milliseconds.
 fn demonstrate(way: &str) -> Result<f64, Failure> {
     let folder = tempfile::tempdir()?;
     let input = folder.path().join("input");
@@ -46,18 +46,20 @@ fn demonstrate(way: &str) -> Result<f64, Failure> {
         return Ok(begin.elapsed().as_secs_f64() * 1e3);
     }
     let said = String::from_utf8_lossy(&outcome.stderr);
-    let last = said.lines().rfind(|line| !line.is_empty()).unwrap_or("it says nothing");
-    Err(format!("the demonstration has failed ({}): {last}", outcome.status).into())
+    let last = said.lines().rfind(|line| !line.is_empty()).unwrap_or("no error output");
+    Err(format!("the demo failed ({}): {last}", outcome.status).into())
 }
 
-/// The program, which `cargo xtask bench` builds into the folder above this one's.
+/// Returns the path of the demo, which `cargo xtask bench` builds in the parent of this executable's
+/// directory.
 fn program() -> Result<PathBuf, Failure> {
     let this = std::env::current_exe()?;
-    let folder = this.parent().and_then(|folder| folder.parent()).ok_or("this program is in no folder")?;
+    let folder =
+        this.parent().and_then(|folder| folder.parent()).ok_or("cannot determine the target directory")?;
     let demo = folder.join("cluster-demo");
     if demo.is_file() {
         Ok(demo)
     } else {
-        Err("cargo build --release --package cluster-demo is missing".into())
+        Err("cluster-demo is not built; run `cargo build --release --package cluster-demo`".into())
     }
 }

@@ -1,4 +1,4 @@
-//! The dashboard of ten thousand workers: how soon a page is there, and what a person costs who looks at it.
+//! The dashboard with 10,000 workers: the page load time, and the CPU cost of one viewer.
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -12,13 +12,14 @@ use crate::report::{Bar, Row, Unit};
 const CONTROLS: usize = 4;
 const WORKERS: usize = 10_000;
 
-/// What comes with the begin is over by then.
+/// How long to wait for startup activity to end.
 const SETTLE: Duration = Duration::from_secs(30);
 
-/// How long pages are loaded.
+/// How long to measure page loads.
 const LOADED_MS: u64 = 20_000;
 
-/// How long the control nodes are watched with a viewer, and without one before and after it: six reports of each worker.
+/// How long to measure the control nodes with a viewer, and without one before and after: six heartbeats per
+/// worker.
 const LOOKED_MS: u64 = 30_000;
 
 pub(super) fn page_10k(_: &Arguments) -> Vec<Row> {
@@ -48,7 +49,7 @@ fn measure() -> Result<([f64; 2], String), Failure> {
     let beside = (fleet.cpu_us() - cpu_us) / looked.seconds / 1e4;
     let viewer = beside - f64::midpoint(alone_before, at_rest(&fleet));
     let note = format!(
-        "a page has {:.0} kB, the slowest took {:.0} ms; the viewer heard {:.0} kB in {:.0} s",
+        "page size {:.0} kB, slowest load {:.0} ms; the viewer received {:.0} kB in {:.0} s",
         pages.bytes / 1e3,
         pages.max_us / 1e3,
         looked.bytes / 1e3,
@@ -57,7 +58,7 @@ fn measure() -> Result<([f64; 2], String), Failure> {
     Ok(([pages.p50_us / 1e3, viewer], note))
 }
 
-/// What the control nodes use of a core while no person looks.
+/// Measures the control nodes' CPU use without a viewer, as a percentage of one core.
 fn at_rest(fleet: &Fleet) -> f64 {
     let before = fleet.cpu_us();
     sleep(Duration::from_millis(LOOKED_MS));

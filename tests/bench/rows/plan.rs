@@ -1,5 +1,5 @@
-//! What a change of the roster costs a control node before the first worker moves: who owns what, what moves, and whom each
-//! of all workers belongs to.
+//! The CPU cost of a roster change before any worker moves: computing the placement, the plan and the owner
+//! of every worker.
 
 use phalanx::{Address, NodeId};
 use phalanx_base::{AddressList, Generation, RosterEntry, RosterState, RosterView};
@@ -12,13 +12,12 @@ use crate::report::{Bar, Row, Unit};
 const CONTROLS: usize = 128;
 const WORKERS: usize = 100_000;
 
-/// One control node leaves.
+/// Measures the computation after one of 128 control nodes leaves.
 pub(super) fn plan_100k(arguments: &Arguments) -> Vec<Row> {
     let (unit, bar) = (Unit::Milliseconds, Bar::ValueMax(200.0));
     vec![match measure(arguments.rounds) {
-        Ok(times) => {
-            Row::alone("plan_100k", unit, bar, &times).noting("time on a core, which it need not share")
-        }
+        Ok(times) => Row::alone("plan_100k", unit, bar, &times)
+            .noting("thread CPU time, which other processes do not affect"),
         Err(error) => Row::missing("plan_100k", "", unit, bar, &error.to_string()),
     }]
 }
@@ -41,22 +40,22 @@ fn change(before: &Placement, after: &RosterView, workers: &[NodeId]) -> Result<
     let plan = Plan::between(before, &after);
     let moved = workers.iter().filter(|worker| before.owner_of(worker) != after.owner_of(worker)).count();
     let elapsed_ms = cpu_ms() - begin_ms;
-    // Of 128 nodes one has left: what it had must move, and nobody is there whose workers all do.
+    // Sanity check: when one of 128 nodes leaves, some workers must move, but not all.
     if plan.is_empty() || moved == 0 || moved == workers.len() {
-        return Err(format!("{moved} workers have moved").into());
+        return Err(format!("implausible plan: {moved} workers moved").into());
     }
     Ok(elapsed_ms)
 }
 
-/// The time that this thread has had on a core: what it computes waits for nothing, so that only others of the machine make
-/// it longer than that.
+/// Returns this thread's CPU time in milliseconds. The computation never blocks, so this equals its elapsed
+/// time on an otherwise idle machine.
 #[cfg(unix)]
 fn cpu_ms() -> f64 {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
     time.tv_sec as f64 * 1e3 + time.tv_nsec as f64 / 1e6
 }
 
-/// The time, where a thread has no clock of its own.
+/// Returns wall-clock time in milliseconds, on platforms without a thread CPU clock.
 #[cfg(not(unix))]
 fn cpu_ms() -> f64 {
     static BEGIN: std::sync::LazyLock<tokio::time::Instant> =

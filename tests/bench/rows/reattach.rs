@@ -1,4 +1,4 @@
-//! What it costs both ends that a worker comes again, beside as many bare handshakes of QUIC.
+//! The CPU cost to both ends when workers reconnect, compared with the same number of plain QUIC handshakes.
 
 use super::rounds::{each, in_turn};
 use crate::Failure;
@@ -7,7 +7,7 @@ use crate::order::{Figures, Order};
 use crate::peers::{Fleet, Pair, Peer};
 use crate::report::{Bar, Row, Unit};
 
-/// How many come at one time.
+/// The number of workers that reconnect in each round.
 const WORKERS: usize = 500;
 
 pub(super) fn reattach(arguments: &Arguments) -> Vec<Row> {

@@ -1,4 +1,5 @@
-//! Small records, each on the disks of two workers before its writer goes on, beside keys of etcd.
+//! Compares writing small records with writing etcd keys. Each record is on two workers' disks before its
+//! writer continues.
 
 use super::rounds::{each, in_turn};
 use crate::Failure;
@@ -11,7 +12,7 @@ const WRITERS: usize = 64;
 const RECORD_BYTES: usize = 100;
 const ROUND_MS: u64 = 3_000;
 
-/// Sixty-four writers, one record after the other.
+/// Measures the throughput of 64 writers that each write one record at a time.
 pub(super) fn records_64(arguments: &Arguments) -> Vec<Row> {
     let (name, peer, unit, bar) = ("records_64", "etcd", Unit::RecordsPerSecond, Bar::RatioMin(1.0));
     vec![match measure(arguments.rounds) {

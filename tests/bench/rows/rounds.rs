@@ -1,13 +1,13 @@
-//! In turn: ours, the peer's, ours, the peer's, so that what disturbs one disturbs the other.
+//! Alternates between Phalanx and the baseline, so that a disturbance affects both.
 
 use crate::Failure;
 use crate::order::{Figures, Order};
 use crate::peers::{Pair, Peer};
 
-/// The figures of ours and of the peer's, round by round.
+/// The measurements of Phalanx and of the baseline in each round.
 pub(super) type Rounds = Vec<(Figures, Figures)>;
 
-/// Measures both, in turn.
+/// Measures Phalanx and the baseline alternately for `rounds` rounds.
 pub(super) fn in_turn(
     rounds: usize,
     mut ours: impl FnMut() -> Result<Figures, Failure>,
@@ -16,7 +16,7 @@ pub(super) fn in_turn(
     (0..rounds).map(|_| Ok((ours()?, theirs()?))).collect()
 }
 
-/// Starts both, warms them up with one order each, and measures them in turn with the same order.
+/// Starts both systems, runs `warm_up` once on each, and then measures `order` on them alternately.
 pub(super) fn beside(
     (ours, theirs): (Peer, Peer),
     rounds: usize,
@@ -29,7 +29,7 @@ pub(super) fn beside(
     in_turn(rounds, || ours.measure(order), || theirs.measure(order))
 }
 
-/// One figure of all rounds.
+/// Extracts one value for Phalanx and for the baseline from each round.
 pub(super) fn each(rounds: &Rounds, figure: impl Fn(&Figures) -> f64) -> Vec<(f64, f64)> {
     rounds.iter().map(|(ours, theirs)| (figure(ours), figure(theirs))).collect()
 }

@@ -1,4 +1,5 @@
-//! Starts of programs on a worker that keeps a thousand logs, beside one that keeps a single one.
+//! The cost of starting a program on a worker that retains 1,000 logs, compared with one that retains a
+//! single log.
 
 use super::rounds::{Rounds, each, in_turn};
 use crate::Failure;
@@ -7,10 +8,11 @@ use crate::order::Figures;
 use crate::peers::Runner;
 use crate::report::{Bar, Row, Unit};
 
-/// How many logs the worker has: as many as one keeps by default.
+/// The number of logs that the worker retains, which is the default.
 const LOGS: usize = 1_000;
 
-/// How many programs run in one round: the system tells the time of programs that have ended in hundredths of a second.
+/// The number of programs per round. Many are needed, because the kernel reports the CPU time of exited
+/// children in units of 10 ms.
 const STARTS: usize = 300;
 
 const NAME: &str = "starts";

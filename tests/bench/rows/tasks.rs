@@ -1,4 +1,4 @@
-//! Tasks that tell something: each is started, tells its events, which its control node hears, and is stopped.
+//! Task and event throughput. Each task is started, emits events to its control node and is stopped.
 
 use crate::Failure;
 use crate::arguments::Arguments;
@@ -6,28 +6,30 @@ use crate::order::{Figures, Order};
 use crate::peers::{Pair, Peer};
 use crate::report::{Bar, Row, Unit, median};
 
-/// How long one round takes, and how long both ends run before the first.
+/// The duration of one round.
 const ROUND_MS: u64 = 2_000;
 const WARM_UP_MS: u64 = 700;
 
-/// How many at one time.
+/// The number of concurrent tasks.
 const CONCURRENCY: usize = 64;
 
-/// How many events a talkative task tells: together they fit what a worker keeps for a control node that is slower.
+/// The number of events per task in the `events` row. The events of all tasks together fit in the worker's
+/// outbox.
 const EVENTS: u32 = 1_000;
 
-/// Cycles of one control node with one worker.
+/// Measures task cycles per second between one control node and one worker.
 pub(super) fn tasks(arguments: &Arguments) -> Vec<Row> {
     let (unit, bar) = (Unit::CyclesPerSecond, Bar::ValueMin(5_000.0));
     vec![row("tasks", unit, bar, 1, arguments.rounds)]
 }
 
-/// Events from one worker to the handler at its control node, each acknowledged once that has returned.
+/// Measures events per second from one worker to its control node. Each is acknowledged after its handler
+/// returns.
 pub(super) fn events(arguments: &Arguments) -> Vec<Row> {
     vec![row("events", Unit::EventsPerSecond, Bar::Reported, EVENTS, arguments.rounds)]
 }
 
-/// `events` for each task: as many count as one cycle.
+/// Measures cycles in which each task emits `events` events, and reports the rate of events.
 fn row(name: &str, unit: Unit, bar: Bar, events: u32, rounds: usize) -> Row {
     match measure(events, rounds) {
         Ok(found) => {
@@ -35,7 +37,7 @@ fn row(name: &str, unit: Unit, bar: Bar, events: u32, rounds: usize) -> Row {
             let rates: Vec<f64> = found.iter().map(|figures| figures.rate() * each).collect();
             let cpu_us =
                 median(found.iter().map(|figures| figures.cpu_us_per_call() / each)).unwrap_or_default();
-            Row::alone(name, unit, bar, &rates).noting(format!("{cpu_us:.0} µs of CPU for each, both ends"))
+            Row::alone(name, unit, bar, &rates).noting(format!("{cpu_us:.0} µs of CPU each, for both ends"))
         }
         Err(error) => Row::missing(name, "", unit, bar, &error.to_string()),
     }

@@ -1,4 +1,4 @@
-//! One of Serf's agents: a process, what it writes about the others, and a connection for what it is told.
+//! One Serf agent: its process, the membership events in its log, and its RPC connection.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -15,50 +15,52 @@ use crate::Failure;
 use crate::helper::memory_bytes;
 use crate::install::program;
 
-/// How long one may take to listen, and to answer a greeting.
+/// How long an agent may take to start listening and complete the RPC handshake.
 const START_MAX: Duration = Duration::from_secs(30);
 
-/// An agent writes this once it listens.
+/// The line that an agent prints once it is listening.
 const RUNS: &str = "Log data will now stream";
 
-/// The greeting in MessagePack: `{Command: handshake, Seq: 0}` and `{Version: 1}`.
+/// The RPC handshake in MessagePack: `{Command: handshake, Seq: 0}` and `{Version: 1}`.
 const HANDSHAKE: &[u8] = b"\x82\xa7Command\xa9handshake\xa3Seq\x00\x81\xa7Version\x01";
 
-/// What is in an answer that tells no error.
+/// The empty `Error` field of a successful RPC response.
 const NO_ERROR: &[u8] = b"\xa5Error\xa0";
 
-/// `{Command: join, Seq: 1}` and the begin of `{Existing: [address], Replay: false}`, then its end.
+/// `{Command: join, Seq: 1}` and the part of `{Existing: [address], Replay: false}` before the address.
+/// `JOIN_END` is the rest.
 const JOIN: &[u8] = b"\x82\xa7Command\xa4join\xa3Seq\x01\x82\xa8Existing\x91";
 const JOIN_END: &[u8] = b"\xa6Replay\xc2";
 
-/// A text of fewer than this many bytes begins with its length in one byte.
+/// MessagePack encodes a string shorter than this as a `fixstr`, with the length in its first byte.
 const SHORT_TEXT_BYTES: usize = 32;
 const SHORT_TEXT: u8 = 0xa0;
 
-/// What an agent has written so far.
+/// An agent's state according to its log.
 #[derive(Default)]
 struct Seen {
     runs: bool,
-    /// Whom it sees, itself included.
+    /// The members that the agent considers alive, including itself.
     alive: BTreeSet<String>,
 }
 
-/// An agent that runs. It is killed when it is dropped.
+/// A running Serf agent, which is killed on drop.
 pub(super) struct Agent {
     pub(super) name: String,
     pub(super) address: SocketAddr,
     process: Child,
     seen: watch::Receiver<Seen>,
-    /// Open for orders.
+    /// The RPC connection, if it is open.
     orders: Option<TcpStream>,
 }
 
 impl Agent {
-    /// Begins to start one: with its defaults, which are those for a LAN.
+    /// Spawns an agent with Serf's default (LAN) settings, without waiting for it to listen.
     pub(super) fn start(name: String, address: SocketAddr, orders: SocketAddr) -> Result<Self, Failure> {
         let serf = program("serf").ok_or("serf is not installed")?;
         let wrapper = program("setpriv").ok_or("setpriv is not installed")?;
-        // Dropping kills it where this process ends in order; the kernel does where it is killed.
+        // `kill_on_drop` covers a normal exit. `--pdeathsig` makes the kernel kill the agent if this process
+        // is killed.
         let mut process = Command::new(wrapper)
             .args(["--pdeathsig", "KILL", "--"])
             .arg(serf)
@@ -69,65 +71,67 @@ impl Agent {
             .stderr(Stdio::null())
             .kill_on_drop(true)
             .spawn()?;
-        let output = process.stdout.take().ok_or("serf has no output")?;
+        let output = process.stdout.take().ok_or("serf has no piped stdout")?;
         let (sender, seen) = watch::channel(Seen::default());
         tokio::spawn(read(output, sender));
         Ok(Self { name, address, process, seen, orders: None })
     }
 
-    /// Waits until it listens, and greets it at the address where it takes orders.
+    /// Waits until the agent is listening, then connects to its RPC address and performs the handshake.
     pub(super) async fn greet(&mut self, orders: SocketAddr) -> Result<(), Failure> {
         let greeting = async {
             let runs = self.seen.clone().wait_for(|seen| seen.runs).await.is_ok();
             if !runs {
-                return Err(format!("serf's {} has ended", self.name).into());
+                return Err(format!("serf agent {} exited during startup", self.name).into());
             }
             let orders = self.orders.insert(TcpStream::connect(orders).await?);
             order(orders, HANDSHAKE).await
         };
-        timeout(START_MAX, greeting).await.map_err(|_| format!("serf's {} does not start", self.name))?
+        timeout(START_MAX, greeting)
+            .await
+            .map_err(|_| format!("timed out waiting for serf agent {} to start", self.name))?
     }
 
-    /// Lets it join the cluster of another one.
+    /// Makes the agent join the cluster of the agent at `other`.
     pub(super) async fn join(&mut self, other: SocketAddr) -> Result<(), Failure> {
         let other = other.to_string();
         if other.len() >= SHORT_TEXT_BYTES {
-            return Err(format!("{other} is too long an address").into());
+            return Err(format!("address {other} is too long").into());
         }
         let length = [SHORT_TEXT | other.len() as u8];
-        let orders = self.orders.as_mut().ok_or("serf was not greeted")?;
+        let orders = self.orders.as_mut().ok_or("the serf agent has no RPC connection")?;
         order(orders, &[JOIN, &length, other.as_bytes(), JOIN_END].concat()).await
     }
 
-    /// Waits until it sees so many, itself included.
+    /// Waits until the agent sees `count` live members, including itself.
     pub(super) async fn sees_so_many(&self, count: usize) -> Result<(), Failure> {
         self.seen.clone().wait_for(|seen| seen.alive.len() == count).await?;
         Ok(())
     }
 
-    /// Waits until it sees this one no more.
+    /// Waits until the agent no longer considers `name` alive.
     pub(super) async fn sees_down(&self, name: &str) -> Result<(), Failure> {
         self.seen.clone().wait_for(|seen| !seen.alive.contains(name)).await?;
         Ok(())
     }
 
-    /// Nobody gives it orders any more.
+    /// Closes the RPC connection.
     pub(super) fn hang_up(&mut self) {
         self.orders = None;
     }
 
-    /// Ends it where it is.
+    /// Kills the agent without a graceful leave.
     pub(super) async fn kill(mut self) -> Result<(), Failure> {
         Ok(self.process.kill().await?)
     }
 
-    /// The memory that is its own, in bytes.
+    /// Returns the agent's anonymous resident memory, in bytes.
     pub(super) fn memory_bytes(&self) -> f64 {
         self.process.id().map_or(0.0, memory_bytes)
     }
 }
 
-/// Gives an order, and waits until it is fulfilled.
+/// Sends an RPC request and waits for a successful response.
 async fn order(orders: &mut TcpStream, order: &[u8]) -> Result<(), Failure> {
     orders.write_all(order).await?;
     let mut answer = [0; 256];
@@ -135,7 +139,7 @@ async fn order(orders: &mut TcpStream, order: &[u8]) -> Result<(), Failure> {
     if answer[..length].windows(NO_ERROR.len()).any(|part| part == NO_ERROR) {
         return Ok(());
     }
-    Err(format!("serf refuses an order: {}", String::from_utf8_lossy(&answer[..length])).into())
+    Err(format!("serf rejected an RPC request: {}", String::from_utf8_lossy(&answer[..length])).into())
 }
 
 async fn read(output: ChildStdout, seen: watch::Sender<Seen>) {

@@ -1,4 +1,4 @@
-//! Serf's agents, each a process below this one.
+//! The Serf side of the membership benchmark. Each agent is a child process.
 
 use std::net::{SocketAddr, TcpListener};
 
@@ -10,12 +10,12 @@ use super::{AGREE_MAX, Group, LOST, MEMBERS, Orders, name, waves};
 use crate::Failure;
 use crate::client::{say, take_orders};
 
-/// Starts them, and takes orders.
+/// Starts the Serf agents and executes orders.
 pub(crate) async fn agents() -> Result<(), Failure> {
     let addresses = free_addresses(2 * MEMBERS)?;
     let (members, orders) = addresses.split_at(MEMBERS);
     let mut agents = Vec::with_capacity(MEMBERS);
-    // Started from the first thread: the kernel kills them when the thread that has started them ends.
+    // Spawn from the main thread, because the kernel kills an agent when the thread that spawned it exits.
     for (number, (address, orders)) in std::iter::zip(members, orders).enumerate() {
         agents.push(Agent::start(name(number), *address, *orders)?);
     }
@@ -26,7 +26,8 @@ pub(crate) async fn agents() -> Result<(), Failure> {
     take_orders(Orders(Agents(Mutex::new(agents)))).await
 }
 
-/// Free a moment ago: who takes one meanwhile makes an agent fail, and the row says so.
+/// Returns loopback addresses whose ports were free a moment ago. If another process takes one, an agent
+/// fails and the row reports the error.
 fn free_addresses(count: usize) -> Result<Vec<SocketAddr>, Failure> {
     let listeners = (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<Vec<_>, _>>()?;
     Ok(listeners.iter().map(TcpListener::local_addr).collect::<Result<_, _>>()?)
@@ -34,7 +35,8 @@ fn free_addresses(count: usize) -> Result<Vec<SocketAddr>, Failure> {
 
 struct Agents(Mutex<Vec<Agent>>);
 
-/// Those from `from` on join the first one, until all below `to` see each other.
+/// Joins the agents in `from..to` to the first agent, and waits until the agents in `..to` all see each
+/// other.
 async fn wave(agents: &mut [Agent], from: usize, to: usize) -> Result<(), Failure> {
     let first = agents[0].address;
     let all = async {
@@ -46,7 +48,7 @@ async fn wave(agents: &mut [Agent], from: usize, to: usize) -> Result<(), Failur
         }
         Ok(())
     };
-    timeout(AGREE_MAX, all).await.map_err(|_| "not all agents see all")?
+    timeout(AGREE_MAX, all).await.map_err(|_| "timed out waiting for the agents to see each other")?
 }
 
 impl Group for Agents {
@@ -73,11 +75,13 @@ impl Group for Agents {
             }
             Ok(lost_at)
         };
-        timeout(AGREE_MAX, all).await.map_err(|_| "not all agents hold the lost one for dead")?
+        timeout(AGREE_MAX, all)
+            .await
+            .map_err(|_| "timed out waiting for the agents to declare the killed one dead")?
     }
 
     fn memory_bytes(&self) -> f64 {
-        // Nothing asks for it while something else is done.
+        // Orders run one at a time, so the lock is always free here.
         self.0.try_lock().map_or(0.0, |agents| agents.iter().map(Agent::memory_bytes).sum())
     }
 }

@@ -1,5 +1,5 @@
-//! Carries the messages of one member on sockets of its own: datagrams by UDP, and by TCP on the same port what must not be
-//! lost, as Serf does.
+//! The transport of one Phalanx member. Like Serf, it sends datagrams over UDP and reliable messages over TCP
+//! on the same port.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -15,20 +15,20 @@ use super::frame::PACKET_BYTES_MAX;
 use super::links::Links;
 use crate::Failure;
 
-/// How many messages of all connections wait to be handled.
+/// The capacity of the queue of messages received on all TCP connections.
 const INCOMING_MAX: usize = 256;
 
-/// How many ports are tried until one is free for UDP and TCP.
+/// The number of ports to try when looking for one that is free for both UDP and TCP.
 const PORTS_MAX: usize = 16;
 
-/// The sockets of one member.
+/// The UDP and TCP sockets of one member.
 pub(super) struct Carrier {
     links: Arc<Links>,
     incoming: Mutex<mpsc::Receiver<Incoming>>,
 }
 
 impl Carrier {
-    /// Sockets on loopback, and their address.
+    /// Binds the sockets on loopback and returns the carrier and its address.
     pub(super) async fn open(boot: Boot) -> Result<(Self, SocketAddr), Failure> {
         let (socket, listener) = bind().await?;
         let address = socket.local_addr()?;
@@ -38,7 +38,7 @@ impl Carrier {
         Ok((Self { links, incoming: Mutex::new(incoming) }, address))
     }
 
-    /// The links on these sockets.
+    /// Returns the carrier's links to other members.
     pub(super) fn links(&self) -> Arc<Links> {
         self.links.clone()
     }
@@ -51,7 +51,7 @@ async fn bind() -> Result<(UdpSocket, TcpListener), Failure> {
             return Ok((socket, listener));
         }
     }
-    Err("no port is free for UDP and TCP".into())
+    Err("cannot find a port that is free for both UDP and TCP".into())
 }
 
 impl DatagramSocket for Carrier {

@@ -1,4 +1,4 @@
-//! What the carrier of our members puts on its sockets: packets by UDP, frames with their length by TCP.
+//! The carrier's wire format: UDP packets and length-prefixed TCP frames.
 
 use std::io;
 
@@ -7,26 +7,26 @@ use phalanx_base::{Boot, Generation, NodeId};
 use phalanx_membership::{DATAGRAM_BYTES_MAX, SYNC_BYTES_MAX};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// The largest packet: its kind, and the largest datagram.
+/// The maximum packet size: one byte for the kind, plus the largest datagram.
 pub(super) const PACKET_BYTES_MAX: usize = 1 + DATAGRAM_BYTES_MAX;
 
 const HELLO: u8 = 0;
 const WELCOME: u8 = 1;
 const GOSSIP: u8 = 2;
 
-/// A packet that has come by UDP.
+/// A UDP packet between two members.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Packet<'a> {
-    /// This boot asks for a link.
+    /// A request for a link, with the sender's boot.
     Hello(Boot),
-    /// This boot has answered a hello: there is a link.
+    /// The response to `Hello`, which establishes the link.
     Welcome(Boot),
-    /// What a member says.
+    /// A datagram of the membership protocol.
     Gossip(&'a [u8]),
 }
 
 impl<'a> Packet<'a> {
-    /// `None` where it is none.
+    /// Decodes a packet, or returns `None` if it is malformed.
     pub(super) fn decode(packet: &'a [u8]) -> Option<Self> {
         match packet.split_first()? {
             (&HELLO, body) => Some(Self::Hello(decode_boot(body)?)),
@@ -57,14 +57,14 @@ fn decode_boot(body: &[u8]) -> Option<Boot> {
     Some(Boot { node, generation: Generation::from_u64(u64::from_be_bytes(*generation)) })
 }
 
-/// Writes one frame.
+/// Writes `body` as one length-prefixed frame.
 pub(super) async fn write(stream: &mut (impl AsyncWrite + Unpin), body: &[u8]) -> io::Result<()> {
     let length = u32::try_from(body.len()).map_err(io::Error::other)?;
-    // In one piece: two would be two segments.
+    // Use one write, because two would produce two TCP segments.
     stream.write_all(&[&length.to_be_bytes(), body].concat()).await
 }
 
-/// Reads one frame. The end of the stream is an error as well.
+/// Reads one length-prefixed frame. End of stream is an error.
 pub(super) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Bytes> {
     let length = stream.read_u32().await? as usize;
     if length > SYNC_BYTES_MAX {

@@ -1,4 +1,4 @@
-//! With whom a member has links, and the tasks that serve them.
+//! A member's links to its peers, and the tasks that serve them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -19,21 +19,22 @@ use tokio::time::{sleep, timeout};
 
 use super::frame::{self, Packet};
 
-/// How many messages wait for the connection to one peer.
+/// The capacity of the send queue of each TCP connection.
 const SYNCS_WAITING_MAX: usize = 16;
 
-/// How long a connection stays without messages before it is closed: few peers exchange anything at one time.
+/// How long a TCP connection may be idle before it is closed. A member exchanges state with only a few peers
+/// at a time.
 const IDLE_MAX: Duration = Duration::from_secs(1);
 
-/// How often an address is asked for a link, and how long after each other.
+/// The number of `Hello` packets to send to an address before giving up.
 const HELLOS_MAX: usize = 25;
 const HELLO_PAUSE: Duration = Duration::from_millis(200);
 
-/// A peer with whom there is a link.
+/// A member to which a link exists.
 struct Peer {
     boot: Boot,
     address: SocketAddr,
-    /// To the task that has the connection, where there is one.
+    /// The queue of the task that owns the TCP connection, if one was opened.
     syncs: Option<mpsc::Sender<Bytes>>,
 }
 
@@ -44,7 +45,7 @@ struct Table {
     dialling: BTreeSet<SocketAddr>,
 }
 
-/// The links of one member.
+/// One member's links to other members.
 pub(super) struct Links {
     boot: Boot,
     socket: UdpSocket,
@@ -54,7 +55,7 @@ pub(super) struct Links {
 }
 
 impl Links {
-    /// None yet. What comes in by TCP goes to `incoming`.
+    /// Creates an empty set of links. Messages received over TCP are sent to `incoming`.
     pub(super) fn new(boot: Boot, socket: UdpSocket, incoming: mpsc::Sender<Incoming>) -> Self {
         Self { boot, socket, table: Mutex::default(), incoming, tasks: Mutex::default() }
     }
@@ -67,20 +68,20 @@ impl Links {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs this until it ends, or the member does.
+    /// Spawns a task that is aborted when the member is killed.
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
         while tasks.try_join_next().is_some() {}
         tasks.spawn(task);
     }
 
-    /// Ends all tasks where they are, and with them every connection.
+    /// Aborts all tasks, which closes every TCP connection.
     pub(super) async fn cut(&self) {
         let mut tasks = std::mem::take(&mut *self.tasks.lock().unwrap_or_else(PoisonError::into_inner));
         tasks.shutdown().await;
     }
 
-    /// Asks for a link, unless there is one or it is being asked for.
+    /// Requests a link to `address`, unless one exists or is already being requested.
     pub(super) fn dial(self: &Arc<Self>, address: SocketAddr) {
         let mut table = self.table();
         if !table.nodes.contains_key(&address) && table.dialling.insert(address) {
@@ -94,18 +95,18 @@ impl Links {
             if self.table().nodes.contains_key(&address) {
                 break;
             }
-            // One that is not sent is as one that is lost.
+            // Treat a failed send like a lost packet.
             let _ = self.socket.send_to(&hello, address).await;
             sleep(HELLO_PAUSE).await;
         }
         self.table().dialling.remove(&address);
     }
 
-    /// Says what a packet tells the member, if it tells anything.
+    /// Handles a UDP packet and returns the resulting input for the membership protocol, if any.
     pub(super) fn handle(&self, packet: &[u8], from: SocketAddr) -> Option<Incoming> {
         match Packet::decode(packet)? {
             Packet::Hello(boot) => {
-                // One that is not sent is asked for again.
+                // If the send fails, the peer repeats its `Hello`.
                 let _ = self.socket.try_send_to(&Packet::Welcome(self.boot.clone()).encode(), from);
                 self.link(boot, from)
             }
@@ -127,7 +128,7 @@ impl Links {
         Some(Incoming::Reachable { peer: boot, address: Some(address.into()) })
     }
 
-    /// The link to this boot is lost.
+    /// Removes the link to `boot` and reports the peer as unreachable.
     async fn lose(&self, boot: &Boot) {
         {
             let mut table = self.table();
@@ -139,11 +140,11 @@ impl Links {
             }
         }
         let unreachable = Incoming::Unreachable { node: boot.node.clone(), cause: LinkLoss::Unknown };
-        // Who does not listen any more need not know.
+        // The receiver is gone only if the member has stopped.
         let _ = self.incoming.send(unreachable).await;
     }
 
-    /// Sends a datagram, which may be lost.
+    /// Sends a datagram on a best-effort basis.
     pub(super) fn send_datagram(&self, to: &NodeId, payload: &[u8]) {
         let address = self.table().peers.get(to).map(|peer| peer.address);
         if let Some(address) = address {
@@ -151,19 +152,19 @@ impl Links {
         }
     }
 
-    /// Sends a message on the connection to a peer, which is opened if there is none.
+    /// Sends a message over the TCP connection to a peer, opening the connection if necessary.
     pub(super) fn send_sync(self: &Arc<Self>, to: &NodeId, payload: Bytes) {
         let mut table = self.table();
         let Some(peer) = table.peers.get_mut(to) else { return };
         let payload = match peer.syncs.as_ref().map(|syncs| syncs.try_send(payload.clone())) {
             Some(Ok(())) => return,
-            // A peer that does not read misses an exchange, and gets the next.
+            // The peer is not reading. It misses this state exchange and catches up with the next.
             Some(Err(mpsc::error::TrySendError::Full(_))) => return,
             Some(Err(mpsc::error::TrySendError::Closed(payload))) => payload,
             None => payload,
         };
         let (syncs, waiting) = mpsc::channel(SYNCS_WAITING_MAX);
-        // It was made a moment ago and has room.
+        // The channel is new, so it cannot be full.
         let _ = syncs.try_send(payload);
         peer.syncs = Some(syncs);
         self.spawn(self.clone().write(peer.boot.clone(), peer.address, waiting));
@@ -177,7 +178,8 @@ impl Links {
 
     async fn write_all(&self, address: SocketAddr, mut waiting: mpsc::Receiver<Bytes>) -> io::Result<()> {
         let mut stream = TcpStream::connect(address).await?;
-        // The first message follows the name at once, and would wait until that is acknowledged.
+        // The first message follows the name immediately. Nagle's algorithm would delay it until the name is
+        // acknowledged.
         stream.set_nodelay(true)?;
         frame::write(&mut stream, self.boot.node.as_str().as_bytes()).await?;
         while let Some(payload) = next(&mut waiting).await {
@@ -186,7 +188,7 @@ impl Links {
         stream.shutdown().await
     }
 
-    /// Reads whatever peers send by TCP.
+    /// Accepts TCP connections and spawns a reader for each.
     pub(super) async fn accept(self: Arc<Self>, listener: TcpListener) {
         while let Ok((stream, _)) = listener.accept().await {
             self.spawn(self.clone().read(stream));
@@ -207,7 +209,8 @@ impl Links {
     }
 }
 
-/// The next message; `None` once none has come for a while, and none will come any more.
+/// Returns the next queued message. After [`IDLE_MAX`] without one, closes the queue and returns `None` once
+/// it is empty.
 async fn next(waiting: &mut mpsc::Receiver<Bytes>) -> Option<Bytes> {
     match timeout(IDLE_MAX, waiting.recv()).await {
         Ok(payload) => payload,

@@ -1,4 +1,4 @@
-//! One member of ours.
+//! One Phalanx member of the membership benchmark.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use super::links::Links;
 use super::name;
 use crate::Failure;
 
-/// A member that runs.
+/// A running instance of the membership protocol.
 pub(super) struct Member {
     pub(super) node: NodeId,
     pub(super) address: SocketAddr,
@@ -26,11 +26,11 @@ pub(super) struct Member {
 }
 
 impl Member {
-    /// It knows nobody yet.
+    /// Starts a member that has no peers yet.
     pub(super) async fn start(number: usize) -> Result<Self, Failure> {
         let node: NodeId = name(number).parse()?;
         let entropy = SystemEntropy::new();
-        // As long as one that begins with the time.
+        // Use a number that encodes to as many bytes as a real, time-based generation.
         let generation = Generation::from_u64(entropy.bits64() >> 1);
         let boot = Boot { node: node.clone(), generation };
         let (carrier, address) = Carrier::open(boot.clone()).await?;
@@ -44,17 +44,17 @@ impl Member {
         Ok(Self { node, address, handle, links, driver })
     }
 
-    /// Asks whoever is there for a link.
+    /// Requests a link to the member at `address`.
     pub(super) fn dial(&self, address: SocketAddr) {
         self.links.dial(address);
     }
 
-    /// Waits until it sees this node.
+    /// Waits until this member considers `node` alive.
     pub(super) async fn sees(&self, node: &NodeId) -> Result<(), Failure> {
         self.waits_for(|view| view.is_alive(node)).await
     }
 
-    /// Waits until it sees so many, itself included, and doubts none of them.
+    /// Waits until this member sees `count` members, including itself, as alive and not suspected.
     pub(super) async fn sees_so_many(&self, count: usize) -> Result<(), Failure> {
         self.waits_for(|view| {
             let alive = view.members.iter().filter(|member| member.liveness == Liveness::Alive);
@@ -63,7 +63,7 @@ impl Member {
         .await
     }
 
-    /// Waits until it holds this node for dead.
+    /// Waits until this member has declared `node` dead.
     pub(super) async fn sees_down(&self, node: &NodeId) -> Result<(), Failure> {
         self.waits_for(|view| view.member(node).is_some_and(|member| member.liveness == Liveness::Down)).await
     }
@@ -73,16 +73,16 @@ impl Member {
         Ok(())
     }
 
-    /// Ends it where it is; nobody is told.
+    /// Stops the member without notifying its peers.
     pub(super) async fn kill(self) {
         self.driver.abort();
-        // Its sockets are closed when nobody has them any more.
+        // The sockets close once every task that holds them has been dropped.
         let _ = self.driver.await;
         self.links.cut().await;
     }
 }
 
-/// Every member that is heard of gets a link, as between control nodes.
+/// Opens a link to every live member in the view, as control nodes do.
 async fn dial_members(mut view: watch::Receiver<Arc<ClusterView>>, links: Arc<Links>) {
     loop {
         let seen = view.borrow_and_update().clone();

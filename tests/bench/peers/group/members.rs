@@ -1,4 +1,4 @@
-//! Our members, all in this process.
+//! The Phalanx side of the membership benchmark. All members run in this process.
 
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
@@ -9,7 +9,7 @@ use crate::Failure;
 use crate::client::{say, take_orders};
 use crate::helper::memory_bytes;
 
-/// Starts them, and takes orders.
+/// Starts the members and executes orders.
 pub(crate) async fn members() -> Result<(), Failure> {
     let memory_before_bytes = memory_bytes(std::process::id());
     let mut members = Vec::with_capacity(MEMBERS);
@@ -22,11 +22,12 @@ pub(crate) async fn members() -> Result<(), Failure> {
 
 struct Members {
     members: Mutex<Vec<Member>>,
-    /// What the process has had before there was a member in it.
+    /// The process's memory use before any member was started.
     memory_before_bytes: f64,
 }
 
-/// Those from `from` on join the first one, until all below `to` see each other.
+/// Joins the members in `from..to` to the first member, and waits until the members in `..to` all see each
+/// other.
 async fn wave(members: &[Member], from: usize, to: usize) -> Result<(), Failure> {
     let all = async {
         for member in &members[from..to] {
@@ -38,7 +39,7 @@ async fn wave(members: &[Member], from: usize, to: usize) -> Result<(), Failure>
         }
         Ok(())
     };
-    timeout(AGREE_MAX, all).await.map_err(|_| "not all members see all")?
+    timeout(AGREE_MAX, all).await.map_err(|_| "timed out waiting for the members to see each other")?
 }
 
 impl Group for Members {
@@ -64,7 +65,9 @@ impl Group for Members {
             }
             Ok(lost_at)
         };
-        timeout(AGREE_MAX, all).await.map_err(|_| "not all members hold the lost one for dead")?
+        timeout(AGREE_MAX, all)
+            .await
+            .map_err(|_| "timed out waiting for the members to declare the killed one dead")?
     }
 
     fn memory_bytes(&self) -> f64 {

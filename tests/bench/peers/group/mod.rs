@@ -1,5 +1,5 @@
-//! Sixty-four members that watch each other, ours beside Serf's. Each side is one process that the run talks to: ours has its
-//! members in it, Serf's has its agents below it.
+//! The membership benchmark: 64 members that monitor each other, compared with Serf. The benchmark talks to
+//! one process per side. The Phalanx members run inside that process, and the Serf agents are its children.
 
 mod agent;
 mod agents;
@@ -24,31 +24,32 @@ use crate::client::{Client, Nobody};
 use crate::helper::Helper;
 use crate::order::{Figures, Order};
 
-/// How many members each side has.
+/// The number of members on each side.
 pub(crate) const MEMBERS: usize = 64;
 
-/// How many join one after the other before they are waited for. Where all join within a second, agents of Serf miss some, and
-/// hear of them a minute later: what is measured is how news spread, not how often that happens.
+/// The number of members that join before the group waits to converge. If all join within a second, Serf
+/// agents miss some joins and learn of them a minute later. The benchmark measures propagation time, not how
+/// often that happens.
 const WAVE: usize = 8;
 
-/// Which of them is lost: anybody but the first, by whom the others have met.
+/// The index of the member to kill. Any member will do except the first, through which the others join.
 const LOST: usize = MEMBERS / 2;
 
-/// How long it may take until all have met, or all have noticed the loss of one. Agents of Serf that have missed the news of
-/// somebody hear of it when they next exchange all that they know, which they do once a minute in a group as large as this.
+/// How long the members may take to agree on a join or a failure. A Serf agent that misses a gossip message
+/// catches up at its next full state exchange, which happens once a minute at this group size.
 const AGREE_MAX: Duration = Duration::from_secs(90);
 
-/// Whose members they are.
+/// The membership implementation to measure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Side {
-    /// Members by our crate, all in one process.
+    /// Members that use Phalanx's membership crate, all in one process.
     Ours,
-    /// Serf's agents, a process each.
+    /// Serf agents, one process each.
     Serf,
 }
 
 impl Side {
-    /// All members run, each of them alone.
+    /// Starts all members, without joining them to each other.
     pub(crate) fn start(self) -> Result<Helper, Failure> {
         let role = match self {
             Self::Ours => "members",
@@ -58,38 +59,39 @@ impl Side {
     }
 }
 
-/// What the members of a name are called on both sides, since names travel.
+/// Returns a member's name. Both sides use the same names, because names affect message sizes.
 fn name(number: usize) -> String {
     format!("control-{number}")
 }
 
-/// Who joins before the last one: from which number to below which one.
+/// Returns the half-open index ranges of the members that join together. The first and last members are
+/// excluded.
 fn waves() -> impl Iterator<Item = (usize, usize)> {
     let last = MEMBERS - 1;
     (1..last).step_by(WAVE).map(move |from| (from, last.min(from + WAVE)))
 }
 
-/// All members of one side.
+/// The members of one side of the membership benchmark.
 trait Group: Send + Sync {
-    /// All but the last one join the first one, and see each other. Then the last one does; returns once each of them sees
-    /// all. Says when the last one was told.
+    /// Joins all members but the last and waits for them to converge. Then joins the last member and waits
+    /// until everyone sees it. Returns the time at which the last member started to join.
     fn meet(&self) -> impl Future<Output = Result<Instant, Failure>> + Send;
 
-    /// One ends without a word; returns once all others hold it for dead. Says when it ended.
+    /// Kills one member and waits until all others declare it dead. Returns the time of the kill.
     fn lose_one(&self) -> impl Future<Output = Result<Instant, Failure>> + Send;
 
-    /// The memory of all of them, in bytes.
+    /// Returns the total memory use of the members, in bytes.
     fn memory_bytes(&self) -> f64;
 }
 
-/// Answers the orders that are about a group.
+/// A [`Client`] that executes membership orders on a group.
 struct Orders<G>(G);
 
 impl<G: Group> Client for Orders<G> {
     type Caller = Nobody;
 
     async fn callers(&self, _: usize) -> Result<Vec<Nobody>, Failure> {
-        Err("members call nobody".into())
+        Err("members do not make calls".into())
     }
 
     async fn more(&self, order: &Order) -> Result<Figures, Failure> {
@@ -103,7 +105,7 @@ impl<G: Group> Client for Orders<G> {
                 bytes = network::received_bytes()? - before;
             }
             Order::Memory => bytes = self.0.memory_bytes(),
-            _ => return Err(format!("members do not know {order}").into()),
+            _ => return Err(format!("members do not support the order `{order}`").into()),
         }
         Ok(Figures { bytes, seconds: begin.elapsed().as_secs_f64(), ..Figures::default() })
     }

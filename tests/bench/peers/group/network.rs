@@ -1,4 +1,5 @@
-//! A network of its own for each side, so that its loopback carries nothing but what its members say.
+//! A separate network namespace for each side, so that its loopback counters include only its members'
+//! traffic.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -7,18 +8,18 @@ use std::sync::LazyLock;
 use crate::Failure;
 use crate::install::program;
 
-/// How `unshare` makes one: as root, or as somebody who becomes root of a namespace of users.
+/// The `unshare` flags to try: as root, or as an unprivileged user in a new user namespace.
 const WAYS: [&[&str]; 2] = [&["--net"], &["--map-root-user", "--net"]];
 
-/// A new network has a loopback that is down. What follows is run in it.
+/// A script that brings up the new namespace's loopback interface and then executes its arguments.
 const LOOPBACK_UP: &str = "ip link set lo up && exec \"$0\" \"$@\"";
 
-/// As [`LOOPBACK_UP`], without UDP: the first rule for packets is the one for addresses of the machine itself, so that it has to make
-/// room.
+/// Like [`LOOPBACK_UP`], but also drops all UDP. The `local` routing rule has the highest priority, so it is
+/// moved down to let the blackhole rule match first.
 const TCP_ONLY: &str = "ip link set lo up && ip rule add pref 1 lookup local && ip rule del pref 0 \
     && ip rule add pref 0 ipproto udp blackhole && exec \"$0\" \"$@\"";
 
-/// The way that works here, if any does.
+/// The `unshare` flags that work on this machine, if any.
 static WAY: LazyLock<Option<&'static [&'static str]>> =
     LazyLock::new(|| WAYS.into_iter().find(|way| wrapped(way, LOOPBACK_UP).is_some_and(works)));
 
@@ -33,12 +34,13 @@ fn works(mut command: Command) -> bool {
     quiet.status().is_ok_and(|status| status.success())
 }
 
-/// Whether each side has a network of its own. If not, both have that of the machine.
+/// Returns whether each side gets its own network namespace. Otherwise both use the host's network.
 pub(crate) fn is_apart() -> bool {
     WAY.is_some()
 }
 
-/// This program in another role, in a network of its own where that is possible. It keeps the number of its process.
+/// Returns a command that runs this executable in `role`, in its own network namespace if possible. The
+/// wrappers use `exec`, so the process ID stays the same.
 pub(super) fn role(role: &str) -> Result<Command, Failure> {
     let this = std::env::current_exe()?;
     let mut command = match WAY.and_then(|way| wrapped(way, LOOPBACK_UP)) {
@@ -52,20 +54,19 @@ pub(super) fn role(role: &str) -> Result<Command, Failure> {
     Ok(command)
 }
 
-/// A program in a network of its own that carries no UDP.
+/// Returns a command that runs `program` in a network namespace that drops all UDP.
 pub(crate) fn without_udp(program: &Path) -> Result<Command, Failure> {
-    let way = WAY.ok_or(
-        "a network of its own cannot be made here: `unshare --net` and `ip` are needed, and the right to",
-    )?;
-    let mut command = wrapped(way, TCP_ONLY).ok_or("`unshare` is gone")?;
+    let way = WAY
+        .ok_or("cannot create a network namespace: this needs `ip` and permission to run `unshare --net`")?;
+    let mut command = wrapped(way, TCP_ONLY).ok_or("`unshare` is not installed")?;
     command.arg(program);
     Ok(command)
 }
 
-/// How many bytes this network's loopback has carried so far, with all their headers.
+/// Returns the bytes that this namespace's loopback interface has received, including headers.
 pub(super) fn received_bytes() -> Result<f64, Failure> {
     let devices = std::fs::read_to_string("/proc/self/net/dev")?;
     let loopback = devices.lines().find_map(|line| line.trim_start().strip_prefix("lo:"));
     let received = loopback.and_then(|counters| counters.split_whitespace().next());
-    Ok(received.ok_or("there is no loopback")?.parse()?)
+    Ok(received.ok_or("/proc/self/net/dev lists no loopback interface")?.parse()?)
 }

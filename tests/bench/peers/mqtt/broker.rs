@@ -1,4 +1,4 @@
-//! The brokers, each in one process, or ours in two.
+//! Starts the MQTT brokers. Each is one process, except that Phalanx has one per control node.
 
 use std::fs;
 use std::process::Command;
@@ -11,31 +11,31 @@ use crate::helper::{Helper, Silent, free_address};
 use crate::install::{built, program};
 use crate::order::{Figures, Order};
 
-/// The version of rumqttd that is measured.
+/// The version of rumqttd to benchmark.
 const RUMQTTD: &str = "0.20.0";
 
-/// Who takes clients of MQTT in.
+/// An MQTT broker implementation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Broker {
-    /// So many control nodes.
+    /// A Phalanx cluster of `nodes` control nodes.
     Ours { nodes: usize },
-    /// Debian's, with its defaults but for the limits of queues, which are ours.
+    /// Debian's Mosquitto with default settings, except that its queue limits match those of Phalanx.
     Mosquitto,
-    /// That of crates.io, with its defaults.
+    /// rumqttd from crates.io, with default settings.
     Rumqttd,
 }
 
-/// A broker that runs.
+/// A running MQTT broker.
 pub(crate) struct Serving {
     ours: Vec<Helper>,
     others: Option<(Silent, TempDir)>,
-    /// Where publishers connect, and where subscribers do.
+    /// The address to which publishers connect. Subscribers connect to `subscribe_at`.
     publish_at: String,
     subscribe_at: String,
 }
 
 impl Broker {
-    /// Starts it, and waits until it listens.
+    /// Starts the broker and waits until it listens.
     pub(crate) fn start(self) -> Result<Serving, Failure> {
         match self {
             Self::Ours { nodes } => ours(nodes),
@@ -72,18 +72,18 @@ fn ours(nodes: usize) -> Result<Serving, Failure> {
         let name = format!("control-{number}");
         let node = Helper::role("broker", &[&secret, &name, &known, &expected])?;
         let (nodes_at, clients_at) =
-            node.greeting.split_once(' ').ok_or("a control node does not say where it listens")?;
+            node.greeting.split_once(' ').ok_or("the control node's greeting lacks its MQTT address")?;
         known = nodes_at.to_owned();
         listening.push(clients_at.to_owned());
         ours.push(node);
     }
     let (Some(publish_at), Some(subscribe_at)) = (listening.first().cloned(), listening.pop()) else {
-        return Err("a broker needs a node".into());
+        return Err("the broker needs at least one control node".into());
     };
     Ok(Serving { ours, others: None, publish_at, subscribe_at })
 }
 
-/// Another broker, whose configuration file comes last.
+/// Starts a third-party broker, passing a generated configuration file as the last argument.
 fn other(
     command: &mut Command,
     file: &str,
@@ -99,7 +99,7 @@ fn other(
 }
 
 impl Serving {
-    /// The memory of its own, in bytes.
+    /// Returns the anonymous resident memory of the broker's processes, in bytes.
     pub(crate) fn memory_bytes(&self) -> f64 {
         let ours: f64 = self.ours.iter().map(Helper::memory_bytes).sum();
         ours + self.others.as_ref().map_or(0.0, |(server, _)| server.memory_bytes())
@@ -111,14 +111,15 @@ impl Serving {
     }
 }
 
-/// The clients of a broker, in a process of their own.
+/// A child process that runs all MQTT clients of one broker.
 pub(crate) struct Clients<'a> {
     process: Helper,
     broker: &'a Serving,
 }
 
 impl<'a> Clients<'a> {
-    /// So many publishers and subscribers of this QoS connect. As many of both are pairs; else all have to do with the one that is alone.
+    /// Connects publishers and subscribers that use `qos`. If their numbers are equal, they form pairs.
+    /// Otherwise the single publisher or subscriber communicates with all the others.
     pub(crate) fn connect(
         broker: &'a Serving,
         (publishers, subscribers): (usize, usize),
@@ -131,7 +132,7 @@ impl<'a> Clients<'a> {
         Ok(Self { process, broker })
     }
 
-    /// Gives them an order. The figures have the broker's time on a core alone.
+    /// Runs an order in the client process. The reported CPU time is only the broker's.
     pub(crate) fn measure(&mut self, order: &Order) -> Result<Figures, Failure> {
         let before_us = self.broker.cpu_us();
         let figures = self.process.ask(order)?;

@@ -1,4 +1,4 @@
-//! All clients of one broker, in a process of their own.
+//! The process that runs all MQTT clients of one broker.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,23 +16,24 @@ use crate::Failure;
 use crate::client::{Client, Nobody, say, take_orders};
 use crate::order::{Figures, Order};
 
-/// How many connect at one time.
+/// The number of clients that connect concurrently.
 const CONNECTING_MAX: usize = 64;
 
-/// How long a client may take to be let in and subscribed.
+/// How long a client may take to connect and subscribe.
 const CONNECT_MAX: Duration = Duration::from_secs(20);
 
-/// After how long a message that has not arrived is lost.
+/// How long to wait for outstanding messages before they count as lost.
 const ARRIVE_MAX: Duration = Duration::from_secs(10);
 
-/// Connects them, and takes orders. `arguments` are where publishers and subscribers connect, how many there are of each, and the QoS.
+/// Connects the clients and executes orders. `arguments` are the publishers' address, the subscribers'
+/// address, the number of publishers, the number of subscribers and the QoS.
 pub(crate) async fn clients(arguments: &[&str]) -> Result<(), Failure> {
     let [publish_at, subscribe_at, publishers, subscribers, qos] = arguments else {
-        return Err("clients of MQTT need two addresses, two numbers and a QoS".into());
+        return Err("the MQTT clients need two addresses, two client counts and a QoS".into());
     };
     let (publish_at, subscribe_at) = ((*publish_at).to_owned(), (*subscribe_at).to_owned());
     let (publishers, subscribers, qos) = (publishers.parse()?, subscribers.parse()?, qos.parse()?);
-    // One thread: what wakes others costs more than what the clients do.
+    // Use one thread, because cross-thread wakeups would cost more than the clients' own work.
     let all = tokio::task::spawn_blocking(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(async {
@@ -56,12 +57,12 @@ pub(crate) async fn clients(arguments: &[&str]) -> Result<(), Failure> {
     all.await?
 }
 
-/// What a publisher publishes to.
+/// Returns the topic of a publisher.
 fn topic(publisher: impl std::fmt::Display) -> String {
     format!("bench/{publisher}/heat")
 }
 
-/// A client that is let in, and subscribed where it wants something.
+/// Connects one client and, if `subscription` is given, subscribes with that filter and QoS.
 async fn client(
     address: &str,
     kind: char,
@@ -72,7 +73,7 @@ async fn client(
         let mut stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         let mut incoming = Incoming::new(64);
-        // The clients of the process before this one may still be known.
+        // Include the process ID, because the broker may still remember the previous process's clients.
         let name = format!("{}-{kind}{number}", std::process::id());
         let asks = [Some(connect(&name)?), wants.map(|(filter, qos)| subscribe(&filter, qos)).transpose()?];
         for packet in asks.into_iter().flatten() {
@@ -84,12 +85,12 @@ async fn client(
                 incoming.more(&mut stream).await?;
             };
             if said != Said::Accepted {
-                return Err(format!("a new client is told {said:?}").into());
+                return Err(format!("unexpected packet while connecting: {said:?}").into());
             }
         }
         Ok(Arc::new(Mutex::new(stream)))
     };
-    timeout(CONNECT_MAX, connecting).await.map_err(|_| "the broker does not let a client in")?
+    timeout(CONNECT_MAX, connecting).await.map_err(|_| "timed out connecting to the broker")?
 }
 
 struct Connected {
@@ -109,7 +110,7 @@ impl Connected {
         let copies = if publishers == 1 { u32::try_from(subscribers)? } else { 1 };
         let pattern = Pattern { qos: self.qos, batch, batches, copies };
         let traffic = Arc::new(Traffic::new(pattern, publishers));
-        // They end with this: all messages have arrived by then, or the broker has lost some.
+        // Dropping the set aborts the subscribers. By then, every message has arrived or is lost.
         let mut taking = JoinSet::new();
         for stream in &self.subscribers {
             taking.spawn(traffic.clone().take(stream.clone()));
@@ -134,7 +135,7 @@ impl Connected {
             Ok::<_, Failure>((messages * u64::from(copies), latencies_us))
         };
         let (messages, latencies_us) = tokio::select! {
-            all = timeout(duration + ARRIVE_MAX, all) => all.map_err(|_| "not all messages have arrived")??,
+            all = timeout(duration + ARRIVE_MAX, all) => all.map_err(|_| "timed out waiting for all messages to arrive")??,
             Some(ended) = taking.join_next() => match ended?? {},
         };
         let seconds = begin.elapsed().as_secs_f64();
@@ -146,7 +147,7 @@ impl Client for Connected {
     type Caller = Nobody;
 
     async fn callers(&self, _: usize) -> Result<Vec<Nobody>, Failure> {
-        Err("clients of MQTT call nobody".into())
+        Err("MQTT clients do not make calls".into())
     }
 
     async fn more(&self, order: &Order) -> Result<Figures, Failure> {
@@ -154,7 +155,7 @@ impl Client for Connected {
             Order::Messages { batch, batches, per_second, duration_ms } => {
                 self.exchange((*batch, *batches), *per_second, Duration::from_millis(*duration_ms)).await
             }
-            _ => Err(format!("clients of MQTT do not know {order}").into()),
+            _ => Err(format!("MQTT clients do not support the order `{order}`").into()),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Brokers of MQTT, and clients that are the same for all of them.
+//! The MQTT brokers under test, and the clients that are used with all of them.
 
 mod broker;
 mod clients;

@@ -1,14 +1,16 @@
-//! The packets of MQTT 3.1.1 that the clients need, read only as far as they must be: what the clients take of the machine, no broker gets.
+//! A minimal MQTT 3.1.1 codec. It parses as little as possible, because the clients compete with the broker
+//! for CPU time.
 
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 
 use crate::Failure;
 
-/// The size of a payload. It begins with the number of its publisher and that of its place there.
+/// The payload size. A payload starts with the publisher's index and the batch's slot.
 const PAYLOAD_BYTES: usize = 64;
 
-/// How long a client may say nothing, in seconds: longer than a run, since subscribers of QoS 0 never do.
+/// The keep-alive interval in seconds. It is longer than a run, because QoS 0 subscribers never send
+/// anything.
 const KEEP_ALIVE: u16 = 3_600;
 
 const CONNECT: u8 = 0x10;
@@ -18,23 +20,23 @@ const PUBACK: u8 = 0x40;
 const SUBSCRIBE: u8 = 0x82;
 const SUBACK: u8 = 0x90;
 
-/// What all lengths here fit into: one byte of MQTT's length.
+/// The largest body length that fits in one byte of MQTT's "remaining length" field.
 const LENGTH_MAX: usize = 127;
 
 fn packet(kind: u8, parts: &[&[u8]]) -> Result<Vec<u8>, Failure> {
     let body = parts.concat();
     if body.len() > LENGTH_MAX {
-        return Err("a packet is longer than any should be".into());
+        return Err("the packet is too long for a one-byte length".into());
     }
     Ok([&[kind, body.len() as u8], &body[..]].concat())
 }
 
-/// A text with its length before it; the packet has the limit.
+/// Encodes a length-prefixed string. [`packet`] enforces the length limit.
 fn text(text: &str) -> Vec<u8> {
     [&[0, text.len() as u8], text.as_bytes()].concat()
 }
 
-/// A new session each time.
+/// Encodes a CONNECT packet that requests a clean session.
 pub(super) fn connect(client: &str) -> Result<Vec<u8>, Failure> {
     packet(CONNECT, &[&text("MQTT"), &[4, 0b10], &KEEP_ALIVE.to_be_bytes(), &text(client)])
 }
@@ -43,7 +45,7 @@ pub(super) fn subscribe(filter: &str, qos: u8) -> Result<Vec<u8>, Failure> {
     packet(SUBSCRIBE, &[&[0, 1], &text(filter), &[qos]])
 }
 
-/// `id` is of no use with QoS 0.
+/// Encodes a PUBLISH packet. `id` is ignored at QoS 0.
 pub(super) fn publish(topic: &str, qos: u8, id: u16, publisher: u32, place: u32) -> Result<Vec<u8>, Failure> {
     let id = id.to_be_bytes();
     let rest = [0; PAYLOAD_BYTES - 8];
@@ -57,14 +59,14 @@ pub(super) fn acknowledge(id: u16) -> [u8; 4] {
     [PUBACK, 2, high, low]
 }
 
-/// What a broker says.
+/// A packet from the broker.
 #[derive(Debug, PartialEq)]
 pub(super) enum Said {
-    /// A message; it has an id where it is to be acknowledged.
+    /// A PUBLISH packet. It has an ID if it must be acknowledged.
     Message { publisher: u32, place: u32, id: Option<u16> },
-    /// It has a message of this client's.
+    /// A PUBACK for one of this client's messages.
     Acknowledged { id: u16 },
-    /// A connection or a subscription is accepted.
+    /// A successful CONNACK or SUBACK.
     Accepted,
 }
 
@@ -76,7 +78,7 @@ fn long(bytes: &[u8]) -> Option<u32> {
     Some(u32::from_be_bytes(bytes.first_chunk().copied()?))
 }
 
-/// What a whole packet says. `None`: something else than it should.
+/// Parses a complete packet, or returns `None` if it is malformed, unexpected or a refusal.
 fn parse(kind: u8, body: &[u8]) -> Option<Said> {
     match kind & 0xf0 {
         PUBLISH => {
@@ -93,21 +95,21 @@ fn parse(kind: u8, body: &[u8]) -> Option<Said> {
     }
 }
 
-/// What comes over a connection.
+/// The receive buffer of one connection.
 pub(super) struct Incoming {
     bytes: Vec<u8>,
-    /// Where what was not read yet begins and ends.
+    /// The start of the unparsed bytes, which end at `to`.
     from: usize,
     to: usize,
 }
 
 impl Incoming {
-    /// With room for so many bytes at one time.
+    /// Creates a buffer of `capacity` bytes.
     pub(super) fn new(room: usize) -> Self {
         Self { bytes: vec![0; room], from: 0, to: 0 }
     }
 
-    /// Waits until more has come. Cancellation safe.
+    /// Reads more bytes into the buffer. This method is cancel safe.
     pub(super) async fn more(&mut self, stream: &mut TcpStream) -> Result<(), Failure> {
         self.bytes.copy_within(self.from..self.to, 0);
         (self.from, self.to) = (0, self.to - self.from);
@@ -116,15 +118,16 @@ impl Incoming {
         if count == 0 { Err("the broker has closed a connection".into()) } else { Ok(()) }
     }
 
-    /// The next packet, if all of it is there.
+    /// Returns the next packet if it has been received completely.
     pub(super) fn next(&mut self) -> Result<Option<Said>, Failure> {
         let [kind, length, rest @ ..] = &self.bytes[self.from..self.to] else { return Ok(None) };
         let length = usize::from(*length);
         if length > LENGTH_MAX {
-            return Err("the broker sends something that is too long".into());
+            return Err("the broker sent a packet that is too long".into());
         }
         let Some(body) = rest.get(..length) else { return Ok(None) };
-        let said = parse(*kind, body).ok_or_else(|| format!("the broker says {kind:#x} {body:x?}"))?;
+        let said = parse(*kind, body)
+            .ok_or_else(|| format!("unexpected packet from the broker: {kind:#x} {body:x?}"))?;
         self.from += 2 + length;
         Ok(Some(said))
     }

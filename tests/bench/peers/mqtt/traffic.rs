@@ -1,4 +1,5 @@
-//! What the clients do for one order: publishers send the next messages when earlier ones have arrived, so that no broker has to drop any.
+//! The MQTT workload of one order. Publishers wait for earlier messages to arrive before sending more, so
+//! that no broker has to drop any.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -13,30 +14,30 @@ use tokio::time::{Instant, interval, sleep};
 use super::packets::{Incoming, Said, acknowledge, publish};
 use crate::Failure;
 
-/// How much is read at one time, of messages and of acknowledgements.
+/// The size of a subscriber's receive buffer.
 const MESSAGES_BYTES: usize = 64 << 10;
 const ACKNOWLEDGEMENTS_BYTES: usize = 1 << 10;
 
-/// A connection, which each order has for itself.
+/// A client's connection, which one order at a time locks.
 pub(super) type Connection = Arc<Mutex<TcpStream>>;
 
-/// How messages go.
+/// The QoS, batching and fan-out of the workload.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Pattern {
     pub(super) qos: u8,
-    /// How many messages a publisher writes at one time.
+    /// The number of messages that a publisher sends in one write.
     pub(super) batch: u32,
-    /// How many such batches it has under way at most.
+    /// The maximum number of batches in flight per publisher.
     pub(super) batches: u32,
-    /// How many subscribers get each message.
+    /// The number of subscribers that receive each message.
     pub(super) copies: u32,
 }
 
-/// What one publisher has under way.
+/// The flow-control state of one publisher.
 struct Flow {
-    /// For each batch, how often one of its messages has still to arrive, or to be acknowledged.
+    /// The number of outstanding deliveries and acknowledgements in each batch slot.
     missing: Vec<AtomicU32>,
-    /// How many batches it should have sent by now.
+    /// The number of batches that the publisher should have sent by now.
     due: AtomicU64,
     changed: Notify,
 }
@@ -46,11 +47,11 @@ impl Flow {
         self.missing[place].load(Ordering::Relaxed) == 0
     }
 
-    /// One message of a batch has arrived somewhere, or is acknowledged.
+    /// Counts one delivery or acknowledgement for the batch in `slot`.
     fn settle(&self, place: u32) -> Result<(), Failure> {
-        let missing = self.missing.get(place as usize).ok_or("a message is from nowhere")?;
+        let missing = self.missing.get(place as usize).ok_or("received a message for an unknown batch")?;
         match missing.fetch_sub(1, Ordering::Relaxed) {
-            0 => return Err("a message has come twice".into()),
+            0 => return Err("received a duplicate message".into()),
             1 => self.changed.notify_one(),
             _ => {}
         }
@@ -58,20 +59,20 @@ impl Flow {
     }
 }
 
-/// All that is under way for one order.
+/// The state that all publishers and subscribers share during one order.
 pub(super) struct Traffic {
     pattern: Pattern,
     flows: Vec<Flow>,
-    /// No more batches become due.
+    /// Whether the order's duration has elapsed, so that no more batches become due.
     is_over: AtomicBool,
 }
 
-/// What a publisher has done.
+/// The result of one publisher's run.
 #[derive(Default)]
 pub(super) struct Published {
-    /// How many messages.
+    /// The number of messages published.
     pub(super) messages: u64,
-    /// How long each took, where there was one at a time.
+    /// The latency of each batch. Only recorded if one batch is in flight at a time.
     pub(super) latencies_us: Vec<f64>,
 }
 
@@ -85,7 +86,7 @@ impl Traffic {
         Self { pattern, flows: (0..publishers).map(flow).collect(), is_over: AtomicBool::new(false) }
     }
 
-    /// Lets all publishers send as fast as messages arrive.
+    /// Lets all publishers send for `duration`, as fast as their messages arrive.
     pub(super) async fn flood(&self, duration: Duration) {
         let due = |count| {
             for flow in &self.flows {
@@ -99,7 +100,7 @@ impl Traffic {
         due(0);
     }
 
-    /// Lets one publisher after the other send a batch, so many in a second.
+    /// Releases `per_second` batches per second for `duration`, to the publishers in turn.
     pub(super) async fn pace(&self, per_second: u32, duration: Duration) {
         let mut ticks = interval(Duration::from_millis(1));
         let begin = ticks.tick().await;
@@ -118,7 +119,7 @@ impl Traffic {
         self.flows.iter().for_each(|flow| flow.changed.notify_one());
     }
 
-    /// Publishes what is due until it is over, and all has arrived.
+    /// Publishes batches as they become due, until the order ends and all messages have arrived.
     pub(super) async fn publish(
         self: Arc<Self>,
         publisher: usize,
@@ -129,7 +130,7 @@ impl Traffic {
         let Pattern { qos, batch, batches, copies } = self.pattern;
         let flow = &self.flows[publisher];
         let batch_of = |place: u32| -> Result<Vec<u8>, Failure> {
-            // Ids begin with 1, and say where a message belongs.
+            // Packet IDs start at 1 and identify the batch slot.
             let ids = place * batch + 1..=(place + 1) * batch;
             let packets =
                 ids.map(|id| publish(&topic, qos, u16::try_from(id)?, u32::try_from(publisher)?, place));
@@ -162,7 +163,7 @@ impl Traffic {
                     more?;
                     while let Some(said) = incoming.next()? {
                         let Said::Acknowledged { id } = said else {
-                            return Err(format!("a publisher is told {said:?}").into());
+                            return Err(format!("unexpected packet for a publisher: {said:?}").into());
                         };
                         flow.settle((u32::from(id) - 1) / batch)?;
                     }
@@ -171,7 +172,7 @@ impl Traffic {
         }
     }
 
-    /// Takes messages, and acknowledges those that want it, for as long as the connection lasts.
+    /// Receives messages and acknowledges those with an ID, until the connection fails.
     pub(super) async fn take(self: Arc<Self>, connection: Connection) -> Result<Infallible, Failure> {
         let mut stream = connection.lock_owned().await;
         let mut incoming = Incoming::new(MESSAGES_BYTES);
@@ -180,16 +181,19 @@ impl Traffic {
             incoming.more(&mut stream).await?;
             while let Some(said) = incoming.next()? {
                 let Said::Message { publisher, place, id } = said else {
-                    return Err(format!("a subscriber is told {said:?}").into());
+                    return Err(format!("unexpected packet for a subscriber: {said:?}").into());
                 };
                 answers.extend(id.into_iter().flat_map(acknowledge));
                 arrived.push((publisher, place));
             }
-            // Before they count: with the last one this ends.
+            // Send the acknowledgements first, because this task is aborted once the last message is counted.
             stream.write_all(&answers).await?;
             answers.clear();
             for (publisher, place) in arrived.drain(..) {
-                self.flows.get(publisher as usize).ok_or("a message is from a stranger")?.settle(place)?;
+                self.flows
+                    .get(publisher as usize)
+                    .ok_or("received a message from an unknown publisher")?
+                    .settle(place)?;
             }
         }
     }

@@ -1,4 +1,4 @@
-//! A control node that lets clients of MQTT in.
+//! A control node that acts as an MQTT broker.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -8,7 +8,8 @@ use super::told;
 use crate::Failure;
 use crate::client::{input_ends, say};
 
-/// Starts the node, and waits until it sees those that are there. It says where it listens, for nodes and for clients.
+/// Starts the node and waits until it sees its peers. Its greeting has its cluster address and its MQTT
+/// address.
 pub(crate) async fn broker(arguments: &[&str]) -> Result<(), Failure> {
     let (control, nodes) = told(arguments)?;
     let control = control.start().await?;

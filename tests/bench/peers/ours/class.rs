@@ -1,23 +1,24 @@
-//! The job class that is measured: a request that comes back, and two kinds of task.
+//! The job classes under test: echo requests and two kinds of task.
 
 use bytes::Bytes;
 use phalanx::{JobClass, JobHandler, Nothing, RequestContext, TaskContext};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 
-/// The contract.
+/// The job class of most benchmarks. Its request echoes the payload.
 pub(super) struct Load;
 
-/// What a task does.
+/// The input of a [`Load`] task.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Work {
-    /// Takes transfers until it is told to stop.
+    /// Receives and discards transfers until the task is stopped.
     Take,
-    /// Tells so many events, and waits until it is told to stop. The last one is `number`, all others are [`NOTHING`].
+    /// Emits `events` events and waits to be stopped. The last event is `number`, and all others are
+    /// [`FILLER`].
     Tell { events: u64, number: u64 },
 }
 
-/// An event that nobody waits for.
+/// The value of an event that no caller waits for.
 pub(super) const NOTHING: u64 = u64::MAX;
 
 impl JobClass for Load {
@@ -33,7 +34,7 @@ impl JobClass for Load {
     type Error = String;
 }
 
-/// The worker's half.
+/// The worker's handler for [`Load`].
 pub(super) struct Loader;
 
 impl JobHandler<Load> for Loader {
@@ -54,7 +55,7 @@ impl JobHandler<Load> for Loader {
                 for event in (1..events).map(|_| NOTHING).chain([number]) {
                     cx.emit(event).await.map_err(|error| error.to_string())?;
                 }
-                // The first signal is the order to stop: nobody sends commands.
+                // No commands are sent, so the first signal is the stop request.
                 cx.recv().await;
             }
         }
@@ -62,7 +63,7 @@ impl JobHandler<Load> for Loader {
     }
 }
 
-/// A request that comes back too, by a handler that waits for another task.
+/// An echo job class whose handler waits for another async task.
 pub(super) struct Passed;
 
 impl JobClass for Passed {
@@ -78,10 +79,10 @@ impl JobClass for Passed {
     type Error = String;
 }
 
-/// How many requests wait for the one task.
+/// The capacity of the queue to the task that responds to requests.
 const WAITING_MAX: usize = 1_024;
 
-/// Lets one task answer all requests, as a handler does whose state is that task's.
+/// A handler that delegates every request to one async task, as in the actor pattern.
 pub(super) struct Passer(mpsc::Sender<(Bytes, oneshot::Sender<Bytes>)>);
 
 impl Passer {
@@ -89,7 +90,7 @@ impl Passer {
         let (sender, mut requests) = mpsc::channel::<(Bytes, oneshot::Sender<Bytes>)>(WAITING_MAX);
         tokio::spawn(async move {
             while let Some((payload, answer)) = requests.recv().await {
-                // The caller may have gone.
+                // The caller may have cancelled the request.
                 let _ = answer.send(payload);
             }
         });

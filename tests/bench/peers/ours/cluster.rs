@@ -1,4 +1,4 @@
-//! Control nodes and one worker, each a process of its own.
+//! A cluster of control nodes and one worker, each in its own process.
 
 use std::path::Path;
 
@@ -8,22 +8,23 @@ use crate::Failure;
 use crate::helper::Helper;
 use crate::peers::Pair;
 
-/// The processes of a cluster.
+/// The processes of a benchmark cluster.
 pub(crate) struct Cluster {
-    /// The control node that hosts the worker's proxy.
+    /// The control node that owns the worker.
     owner: Helper,
-    /// The other ones.
+    /// The other control nodes.
     others: Vec<Helper>,
     worker: Helper,
 }
 
 impl Cluster {
-    /// So many control nodes and a worker, which has this folder for files if there is one.
+    /// Starts `controls` control nodes and a worker. If `directory` is given, the worker stores transferred
+    /// files there.
     pub(crate) fn start(controls: usize, folder: Option<&Path>) -> Result<Self, Failure> {
         Self::start_as("control", controls, folder)
     }
 
-    /// The same, with control nodes of this role.
+    /// Like [`Self::start`], but runs the control nodes in the given role.
     pub(crate) fn start_as(role: &str, controls: usize, folder: Option<&Path>) -> Result<Self, Failure> {
         let secret = Secret::generate(&SystemEntropy::new()).expose();
         let expected = controls.to_string();
@@ -36,19 +37,21 @@ impl Cluster {
         let folder = folder.map_or("-".into(), Path::to_string_lossy);
         let worker = Helper::role("worker", &[&secret, &addresses(&started), &folder])?;
         let owner = worker.greeting.strip_prefix("control-").and_then(|number| number.parse().ok());
-        let owner: usize = owner.filter(|owner| *owner < controls).ok_or("a stranger hosts the worker")?;
+        let owner: usize = owner
+            .filter(|owner| *owner < controls)
+            .ok_or("the worker's owner is not one of the control nodes")?;
         let owner = started.remove(owner);
         Ok(Self { owner, others: started, worker })
     }
 
-    /// The worker and the control node that hosts its proxy.
+    /// Returns the worker and its owner as a client-server pair.
     pub(crate) fn into_pair(self) -> Pair {
         Pair::new(self.owner, self.worker, None)
     }
 
-    /// The worker's proxy asked at its host, and the same worker asked at another control node.
+    /// Returns the worker's owner and another control node, for direct and forwarded calls.
     pub(crate) fn both_ways(&mut self) -> Result<(&mut Helper, &mut Helper), Failure> {
-        let other = self.others.first_mut().ok_or("there is one control node only")?;
+        let other = self.others.first_mut().ok_or("the cluster has only one control node")?;
         Ok((&mut self.owner, other))
     }
 }

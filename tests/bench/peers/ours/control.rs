@@ -1,4 +1,4 @@
-//! The control node's process: it takes the orders.
+//! The control node process, which is the client in Phalanx's benchmarks.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -21,44 +21,44 @@ use crate::client::{Caller, Client, closed_loop, each_millisecond, say, take_ord
 use crate::content::{Content, Pace};
 use crate::order::{Figures, Order};
 
-/// How long the worker may take to be there.
+/// How long the worker may take to become reachable.
 const WORKER_MAX: Duration = Duration::from_secs(30);
 
-/// How long a task that was told to stop may take.
+/// The grace period for stopping a task.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// The size of the calls beside bulk.
+/// The size of the requests sent during a bulk transfer.
 const CALL_BYTES: usize = 64;
 
-/// Where the callers run.
+/// The runtime on which callers run, and the handler that they call.
 #[derive(Clone, Copy)]
 pub(crate) enum Callers {
-    /// Beside the framework, where everybody else's are too.
+    /// On the framework's runtime, as the baselines' callers share a runtime with their I/O.
     Beside,
-    /// On a runtime of their own.
+    /// On the application's own tokio runtime.
     Elsewhere,
-    /// Beside it too; what they ask is answered by a handler that waits for another task.
+    /// On the framework's runtime, calling a handler that waits for another task.
     Passing,
 }
 
-/// Starts the node. It says where it listens.
+/// Starts a control node, prints its address as the greeting, and executes orders.
 pub(crate) async fn control(arguments: &[&str], config: Config, callers: Callers) -> Result<(), Failure> {
     let (control, _) = told(arguments)?;
     let heard = Heard::default();
     let control = control.config(config).events::<Load>(heard.clone()).start().await?;
     let worker = control.worker(WORKER.parse::<NodeId>()?);
-    // What the memory of a worker is measured by begins when this node says that it is there.
+    // Allocate the buffer before the greeting, so that it does not count towards the memory per worker.
     let content = Content::new();
     say(&control.local_addr().to_string())?;
     take_orders(Asker { worker, heard, content, callers, control }).await
 }
 
-/// What the tasks tell.
+/// An event handler that wakes the caller that waits for a task's last event.
 #[derive(Clone, Default)]
 struct Heard {
-    /// Who waits for the last event of a task, by its number.
+    /// The waiting callers, keyed by the value of their task's last event.
     waiting: Arc<Mutex<BTreeMap<u64, oneshot::Sender<()>>>>,
-    /// Not all that was told has come.
+    /// Whether any event was lost.
     has_missed: Arc<AtomicBool>,
 }
 
@@ -79,7 +79,7 @@ impl EventHandler<Load> for Heard {
         }
         let waits = self.waiting.lock().unwrap_or_else(PoisonError::into_inner).remove(&number);
         if let Some(waits) = waits {
-            // Whoever has given up does not want it.
+            // The caller may have stopped waiting.
             let _ = waits.send(());
         }
     }
@@ -95,12 +95,12 @@ struct Asker {
     heard: Heard,
     content: Content,
     callers: Callers,
-    /// It stops when it is dropped.
+    /// The control node, which stops when dropped.
     control: Control,
 }
 
 impl Asker {
-    /// Waits until the worker answers.
+    /// Waits until the worker responds to a request.
     async fn is_there(&self) -> Result<(), Failure> {
         let deadline = Instant::now() + WORKER_MAX;
         while let Err(error) = self.worker.request::<Load>(Bytes::new()).await {
@@ -127,12 +127,13 @@ impl Asker {
         let seconds = begin.elapsed().as_secs_f64();
         task.stop(GRACE).await?;
         if receipt.bytes != bytes {
-            return Err(format!("{} of {bytes} bytes have arrived", receipt.bytes).into());
+            return Err(format!("only {} of {bytes} bytes arrived", receipt.bytes).into());
         }
         Ok(Figures { bytes: bytes as f64, seconds, ..Figures::default() })
     }
 
-    /// Calls beside bulk. A session that is lost meanwhile is an error.
+    /// Measures calls during a bulk transfer. Fails if the worker's status changes meanwhile, for example
+    /// because it is disconnected.
     async fn beside(
         &self,
         bytes: u64,
@@ -148,7 +149,7 @@ impl Asker {
         let bulk = sending.await??;
         while let Some(Some(event)) = events.next().now_or_never() {
             if let ClusterEvent::Worker { status, .. } = event {
-                return Err(format!("the worker became {status:?} meanwhile").into());
+                return Err(format!("the worker became {status:?} during the transfer").into());
             }
         }
         Ok(Figures { bytes: bulk.bytes, seconds: bulk.seconds, ..calls })
@@ -162,7 +163,7 @@ impl Asker {
     }
 }
 
-/// Chunks at a pace.
+/// Turns `chunks` into a rate-limited stream.
 fn paced(
     chunks: impl Iterator<Item = Bytes> + Send,
     pace: Pace,
@@ -236,18 +237,18 @@ impl Client for Asker {
             }
             Order::FanOut { from, to } => stores::fan_out(&self.control, from, to).await,
             Order::Attach { .. } | Order::Rehome { .. } | Order::Taken { .. } => {
-                Err("that is for workers".into())
+                Err("only a process of workers supports this order".into())
             }
             Order::Meet | Order::LoseOne | Order::Rest { .. } | Order::Memory => {
-                Err("that is for members".into())
+                Err("only a membership group supports this order".into())
             }
-            Order::Messages { .. } => Err("that is for clients of MQTT".into()),
-            Order::Calls { .. } => Err("the process that takes the orders makes the calls".into()),
+            Order::Messages { .. } => Err("only MQTT clients support this order".into()),
+            Order::Calls { .. } => Err("call orders are handled by the order loop".into()),
         }
     }
 }
 
-/// Whoever asks the worker, through all of the framework: a typed request with a deadline, checked against its fence.
+/// A caller that sends typed requests through the full framework, including deadlines and fencing.
 #[derive(Clone)]
 struct Requests {
     worker: WorkerHandle,
@@ -266,11 +267,11 @@ impl Caller for Requests {
             true => self.worker.request::<Passed>(payload.clone()).await?,
             false => self.worker.request::<Load>(payload.clone()).await?,
         };
-        if answer == payload { Ok(()) } else { Err("another answer than the request".into()) }
+        if answer == payload { Ok(()) } else { Err("the response differs from the request".into()) }
     }
 }
 
-/// Whoever asks one worker after the other: neighbours by number have different control nodes.
+/// A caller that cycles through the workers. Consecutive workers usually have different owners.
 #[derive(Clone)]
 struct Sweep {
     workers: Arc<[WorkerHandle]>,
@@ -285,7 +286,7 @@ impl Caller for Sweep {
     }
 }
 
-/// Whoever starts a task, waits for its last event, and stops it.
+/// A caller that starts a task, waits for its last event and stops it.
 #[derive(Clone)]
 struct Cycles {
     worker: WorkerHandle,
@@ -301,7 +302,7 @@ impl Caller for Cycles {
         let task = self.worker.start::<Load>(Work::Tell { events: self.events, number }).await?;
         told.await?;
         if self.heard.has_missed.load(Ordering::Relaxed) {
-            return Err("the worker has told more events than it can keep".into());
+            return Err("events were lost because the worker's outbox overflowed".into());
         }
         Ok(task.stop(GRACE).await?)
     }

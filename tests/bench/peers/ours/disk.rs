@@ -1,4 +1,4 @@
-//! What a worker of many keeps when its process is killed, as it would on a machine of its own.
+//! A file-backed store that lets workers keep their state when their shared process is killed.
 
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -6,7 +6,8 @@ use std::{fs, io};
 
 use phalanx::{Store, StoreError};
 
-/// A file for each value, whose names begin with the worker's. Nobody reads one while it is written: the process was killed.
+/// A store with one file per value, prefixed with the worker's name. Writes need not be atomic, because the
+/// files are only read after the writing process has been killed.
 pub(super) struct Disk {
     folder: PathBuf,
     worker: String,

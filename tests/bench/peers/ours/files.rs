@@ -1,11 +1,11 @@
-//! Files of ours, by the driver that everybody uses.
+//! File transfers with Phalanx's built-in files driver.
 
 use phalanx::WorkerHandle;
 
 use crate::Failure;
 use crate::order::Figures;
 
-/// Sends a folder as one transfer.
+/// Sends a directory as one transfer.
 #[cfg(unix)]
 pub(super) async fn put_folder(worker: &WorkerHandle, from: &str, to: &str) -> Result<Figures, Failure> {
     use phalanx_drivers::files::FilesClient;
@@ -15,7 +15,7 @@ pub(super) async fn put_folder(worker: &WorkerHandle, from: &str, to: &str) -> R
     Ok(figures(count, receipt.bytes, begin))
 }
 
-/// Sends each file of a folder by itself, one after the other.
+/// Sends each file of a directory as a separate transfer, one at a time.
 #[cfg(unix)]
 pub(super) async fn put_each(worker: &WorkerHandle, from: &str, to: &str) -> Result<Figures, Failure> {
     use phalanx_drivers::files::FilesClient;
@@ -38,11 +38,11 @@ fn figures(count: usize, bytes: u64, begin: tokio::time::Instant) -> Figures {
 }
 
 #[cfg(not(unix))]
-pub(super) async fn put_folder(_: &WorkerHandle, _: &str, _: &str) -> Result<Figures, Failure> {
-    Err("files are for Unix only".into())
+pub(super) async fn put_directory(_: &WorkerHandle, _: &str, _: &str) -> Result<Figures, Failure> {
+    Err("file transfers are only supported on Unix".into())
 }
 
 #[cfg(not(unix))]
 pub(super) async fn put_each(_: &WorkerHandle, _: &str, _: &str) -> Result<Figures, Failure> {
-    Err("files are for Unix only".into())
+    Err("file transfers are only supported on Unix".into())
 }

@@ -1,4 +1,4 @@
-//! Control nodes, each a process of its own, and many workers in a few processes.
+//! A large cluster: control nodes in one process each, and many workers in a few host processes.
 
 use phalanx::{Secret, SystemEntropy};
 
@@ -7,15 +7,16 @@ use crate::Failure;
 use crate::helper::Helper;
 use crate::order::{Figures, Order};
 
-/// In how many processes the workers are.
+/// The number of processes that host the workers.
 const HOSTS: usize = 4;
 
-/// The same where there are fifty thousand: each has a socket or two, and a process may have twenty thousand files open.
+/// The number of host processes for 50,000 workers. Each worker has one or two sockets, and a process may
+/// have 20,000 open files.
 const HOSTS_OF_MANY: usize = 8;
 
-/// The processes of a fleet.
+/// The control node and worker processes of a large cluster.
 pub(crate) struct Fleet {
-    /// What stands behind the names of their roles.
+    /// The suffix of the role names, which selects the heartbeat configuration.
     pace: &'static str,
     secret: String,
     pub(crate) controls: Vec<Helper>,
@@ -24,12 +25,12 @@ pub(crate) struct Fleet {
 }
 
 impl Fleet {
-    /// So many control nodes, and no worker yet.
+    /// Starts `controls` control nodes and the host processes, without any workers yet.
     pub(crate) fn start(controls: usize) -> Result<Self, Failure> {
         Self::start_at(controls, HOSTS, "")
     }
 
-    /// The same, whose workers report five times more seldom.
+    /// Like [`Self::start`], but with more host processes and heartbeats that are five times less frequent.
     pub(crate) fn start_calm(controls: usize) -> Result<Self, Failure> {
         Self::start_at(controls, HOSTS_OF_MANY, "-calm")
     }
@@ -53,13 +54,13 @@ impl Fleet {
         Ok(fleet)
     }
 
-    /// Each process has an address of its own, since one has no more than 65,535 ports.
+    /// Starts a host process on its own loopback address, because one address has only 65,535 ports.
     fn host(&self, folder: &str, number: usize) -> Result<Helper, Failure> {
         let (role, listen) = (format!("workers{}", self.pace), format!("127.0.0.{}:0", number + 1));
         Helper::role(&role, &[&self.secret, &addresses(&self.controls), folder, &listen])
     }
 
-    /// So many workers come at one time; says how long it took until all were ready, in seconds.
+    /// Starts `count` workers and returns the seconds until all are ready.
     pub(crate) fn attach(&mut self, count: usize) -> Result<f64, Failure> {
         let each = count / self.hosts.len();
         for (number, host) in self.hosts.iter_mut().enumerate() {
@@ -69,8 +70,8 @@ impl Fleet {
         slowest(&self.hosts)
     }
 
-    /// So many more workers come, are killed, and come again with what they have kept; says how long it took until all were ready then, and
-    /// the time on a core of both ends.
+    /// Starts `count` more workers, kills them, and restarts them with their stored state. Returns the time
+    /// until all are ready again and the CPU time used on both ends.
     pub(crate) fn reattach(&mut self, count: usize) -> Result<Figures, Failure> {
         let order = Order::Attach { count, from: self.workers };
         let folder = tempfile::tempdir()?;
@@ -84,7 +85,7 @@ impl Fleet {
         Ok(Figures { cpu_us: self.cpu_us() + second.cpu_us() - before_us, ..figures })
     }
 
-    /// A control node is killed; says how long it took until each of its workers had another one.
+    /// Kills a control node and returns the seconds until each of its workers has a new owner.
     pub(crate) fn kill(&mut self, number: usize) -> Result<f64, Failure> {
         drop(self.controls.remove(number));
         for host in &mut self.hosts {
@@ -93,7 +94,7 @@ impl Fleet {
         slowest(&self.hosts)
     }
 
-    /// One more control node comes; says how long it took until it hosted nine tenths of its share.
+    /// Adds a control node and returns the seconds until it owns 90 % of its share of the workers.
     pub(crate) fn join(&mut self) -> Result<f64, Failure> {
         let name = format!("control-{}", self.controls.len());
         let expected = (self.controls.len() + 1).to_string();
@@ -107,12 +108,12 @@ impl Fleet {
         slowest(&self.hosts)
     }
 
-    /// The memory of the control nodes' own, in bytes.
+    /// Returns the total anonymous resident memory of the control nodes, in bytes.
     pub(crate) fn memory_bytes(&self) -> f64 {
         self.controls.iter().map(Helper::memory_bytes).sum()
     }
 
-    /// The time on a core that the control nodes have had, in microseconds.
+    /// Returns the total CPU time of the control nodes so far, in microseconds.
     pub(crate) fn cpu_us(&self) -> f64 {
         self.controls.iter().map(Helper::cpu_us).sum()
     }

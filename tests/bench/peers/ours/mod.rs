@@ -1,4 +1,5 @@
-//! Us, as a user meets us: a control node and a worker by the facade, each a process of its own, over QUIC on loopback.
+//! Phalanx, driven through its public API. Control nodes and workers are separate processes that connect over
+//! QUIC on loopback.
 
 mod broker;
 mod class;
@@ -29,17 +30,17 @@ pub(super) use workers::workers;
 
 use crate::Failure;
 
-/// What a control node is told where only UDP gets through: else transfers would go over TCP.
+/// Returns a control node configuration without TCP listeners, so that transfers must use QUIC.
 pub(super) fn over_udp() -> Config {
     let mut config = Config::default();
     (config.endpoint.listen_tls, config.endpoint.listen_websocket) = (false, false);
     config
 }
 
-/// By how much everything is slower where there are so many workers that they share the cores of one machine.
+/// The factor by which intervals and timeouts are stretched so that one machine can run 50,000 workers.
 const CALM: u32 = 5;
 
-/// What nodes are told whose workers report five times more seldom.
+/// Returns a configuration whose heartbeat intervals and timeouts are [`SLOWDOWN`] times the default.
 pub(super) fn calm() -> Config {
     let mut config = Config::default();
     config.jobs.beat_interval *= CALM;
@@ -49,22 +50,22 @@ pub(super) fn calm() -> Config {
     config
 }
 
-/// The name of the cluster and of its one worker.
+/// The name of the benchmark cluster.
 const CLUSTER: &str = "bench";
 const WORKER: &str = "worker";
 
-/// Below which name the worker has a folder.
+/// The name of the worker's root directory for file transfers.
 const ROOT: &str = "data";
 
-/// A control node that is still to start, and how many others are there. `arguments` are the secret, the name, the addresses of
-/// these, and how many there will be in all.
+/// Returns a control node's builder and its number of peers. `arguments` are the secret, the node name, the
+/// comma-separated peer addresses and the expected number of control nodes.
 fn told(arguments: &[&str]) -> Result<(ControlBuilder, usize), Failure> {
     let [secret, name, addresses, expected] = arguments else {
-        return Err("a control node needs a secret, a name, addresses, and a number".into());
+        return Err("a control node needs a secret, a name, peer addresses and the cluster size".into());
     };
     let secret: Secret = secret.parse()?;
-    let told = addresses.split(',').filter(|address| !address.is_empty());
-    let addresses = told.map(str::parse).collect::<Result<Vec<SocketAddr>, _>>()?;
+    let listed = addresses.split(',').filter(|address| !address.is_empty());
+    let addresses = listed.map(str::parse).collect::<Result<Vec<SocketAddr>, _>>()?;
     let others = addresses.len();
     let control = Control::builder(CLUSTER, &secret)
         .id(name)

@@ -1,4 +1,4 @@
-//! A person with a browser: pages of the list of all nodes, and one that is looked at.
+//! Simulates a dashboard user who loads the node list or watches it for changes.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -14,10 +14,11 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::Failure;
 use crate::order::Figures;
 
-/// After so long the server asks the cluster anew, so that no page is one that it has had before.
+/// The interval between page loads. It exceeds the lifetime of the server's node-list cache, so every load
+/// queries the cluster.
 const PAUSE: Duration = Duration::from_millis(1_100);
 
-/// The dashboard of a node, until this is dropped.
+/// A control node's dashboard server, which stops on drop.
 struct Dashboard {
     address: SocketAddr,
     serving: AbortHandle,
@@ -46,7 +47,7 @@ impl Drop for Dashboard {
     }
 }
 
-/// Loads the first page of all nodes, again and again.
+/// Repeatedly loads the first page of the node list for `duration`.
 pub(super) async fn load(control: &Control, duration: Duration) -> Result<Figures, Failure> {
     let dashboard = Dashboard::open(control).await?;
     let begin = Instant::now();
@@ -57,7 +58,9 @@ pub(super) async fn load(control: &Control, duration: Duration) -> Result<Figure
         dashboard.ask("nodes?limit=100").await?.read_to_end(&mut page).await?;
         latencies_us.push(asked.elapsed().as_secs_f64() * 1e6);
         if !page.starts_with(b"HTTP/1.1 200") || !page.ends_with(b"}") {
-            return Err(format!("no page of nodes: {}", String::from_utf8_lossy(&page)).into());
+            return Err(
+                format!("unexpected response for the node list: {}", String::from_utf8_lossy(&page)).into()
+            );
         }
         bytes = bytes.max(page.len());
         sleep(PAUSE).await;
@@ -66,7 +69,7 @@ pub(super) async fn load(control: &Control, duration: Duration) -> Result<Figure
     Ok(Figures { bytes: bytes as f64, ..figures })
 }
 
-/// Looks at that page, and hears what changes in it.
+/// Watches the first page of the node list for `duration` and counts the bytes received.
 pub(super) async fn look(control: &Control, duration: Duration) -> Result<Figures, Failure> {
     let dashboard = Dashboard::open(control).await?;
     let begin = Instant::now();
@@ -74,7 +77,7 @@ pub(super) async fn look(control: &Control, duration: Duration) -> Result<Figure
     let (mut heard, mut piece) = (0, vec![0; 64 << 10]);
     while let Ok(read) = timeout_at(begin + duration, stream.read(&mut piece)).await {
         match read? {
-            0 => return Err("the stream has ended".into()),
+            0 => return Err("the watch stream ended early".into()),
             count => heard += count,
         }
     }

@@ -1,4 +1,4 @@
-//! A control node, and a worker that runs programs and keeps their logs.
+//! A control node and a worker that runs programs and keeps their logs.
 
 use std::path::Path;
 
@@ -9,17 +9,18 @@ use crate::Failure;
 use crate::helper::Helper;
 use crate::order::{Figures, Order};
 
-/// What is run: nothing that costs more than its start.
+/// The program to run. It does nothing, so only the cost of starting it is measured.
 const PROGRAM: &str = "true";
 
-/// The two processes.
+/// The control node and worker processes of the `starts` benchmark.
 pub(crate) struct Runner {
     control: Helper,
     worker: Helper,
 }
 
 impl Runner {
-    /// Starts them. The worker keeps so many logs in a folder, and has as many.
+    /// Starts both processes. The worker retains `logs` logs in `directory`, and runs that many programs to
+    /// fill it.
     pub(crate) fn start(folder: &Path, logs: usize) -> Result<Self, Failure> {
         std::fs::create_dir(folder)?;
         let secret = Secret::generate(&SystemEntropy::new()).expose();
@@ -31,7 +32,7 @@ impl Runner {
         Ok(runner)
     }
 
-    /// Runs so many programs, one after the other. The time on a core is that of the worker and of all that it has started.
+    /// Runs `count` programs one after another. The CPU time includes the worker and all its child processes.
     pub(crate) fn run(&mut self, count: usize) -> Result<Figures, Failure> {
         let cpu_us = |worker: &Helper| worker.cpu_us() + worker.children_cpu_us();
         let before_us = cpu_us(&self.worker);
@@ -40,7 +41,8 @@ impl Runner {
     }
 }
 
-/// Starts the worker. `arguments` are the secret, the address of the control node, the folder for logs, and how many are kept.
+/// Runs the worker. `arguments` are the secret, the control node's address, the log directory and the number
+/// of logs to retain.
 #[cfg(target_os = "linux")]
 pub(crate) async fn runner(arguments: &[&str]) -> Result<(), Failure> {
     use std::net::SocketAddr;
@@ -52,7 +54,9 @@ pub(crate) async fn runner(arguments: &[&str]) -> Result<(), Failure> {
     use crate::client::{input_ends, say};
 
     let [secret, address, folder, logs] = arguments else {
-        return Err("a worker with programs needs a secret, an address, a folder, and a number".into());
+        return Err(
+            "a worker that runs programs needs a secret, an address, a directory and a log count".into()
+        );
     };
     let policy = Policy::new(*folder, Supervisor::ThisProgram).allow_program(PROGRAM).allow_root(*folder);
     let worker = Worker::builder(super::CLUSTER, secret.parse::<Secret>()?.worker_credential())
@@ -67,7 +71,7 @@ pub(crate) async fn runner(arguments: &[&str]) -> Result<(), Failure> {
     input_ends().await
 }
 
-/// Runs the program so often, and waits for each end.
+/// Runs the program `count` times, waiting for each run to exit.
 #[cfg(target_os = "linux")]
 pub(super) async fn run_each(worker: &WorkerHandle, count: usize) -> Result<Figures, Failure> {
     use phalanx_drivers::process::{Run, run};
@@ -76,7 +80,7 @@ pub(super) async fn run_each(worker: &WorkerHandle, count: usize) -> Result<Figu
     for _ in 0..count {
         let finished = run(worker, Run::new(PROGRAM)).await?.finished().await?;
         if !finished.exit.is_success() {
-            return Err(format!("{PROGRAM} has ended: {}", finished.exit).into());
+            return Err(format!("{PROGRAM} failed: {}", finished.exit).into());
         }
     }
     Ok(Figures { calls: count as f64, seconds: begin.elapsed().as_secs_f64(), ..Figures::default() })
@@ -84,10 +88,10 @@ pub(super) async fn run_each(worker: &WorkerHandle, count: usize) -> Result<Figu
 
 #[cfg(not(target_os = "linux"))]
 pub(crate) async fn runner(_: &[&str]) -> Result<(), Failure> {
-    Err("programs are for Linux only".into())
+    Err("running programs is only supported on Linux".into())
 }
 
 #[cfg(not(target_os = "linux"))]
 pub(super) async fn run_each(_: &WorkerHandle, _: usize) -> Result<Figures, Failure> {
-    Err("programs are for Linux only".into())
+    Err("running programs is only supported on Linux".into())
 }

@@ -1,4 +1,4 @@
-//! Writers of small records, each of which two workers have on the disk before the next one.
+//! Writers of small records. Each record is on the disks of two workers before its writer sends the next.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ use super::stores;
 use crate::Failure;
 use crate::client::Caller;
 
-/// An engine that counts what it is given.
+/// A record engine that only counts records.
 pub(super) struct Counter {
     applied: u64,
     records: u64,
@@ -49,7 +49,7 @@ impl Engine for Counter {
     }
 }
 
-/// Adds one record after the other.
+/// A caller that inserts one record per call.
 #[derive(Clone)]
 pub(super) struct Writer(RecordSet<Counter>);
 

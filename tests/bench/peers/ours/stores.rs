@@ -1,4 +1,4 @@
-//! A control node and three workers that keep objects and files, each a process of its own.
+//! A control node and three workers that store objects and files, each in its own process.
 
 use std::path::Path;
 
@@ -11,22 +11,22 @@ use crate::Failure;
 use crate::helper::Helper;
 use crate::order::{Figures, Order};
 
-/// How many workers there are, and how many copies.
+/// The number of workers, which is also the number of replicas.
 const COPIES: u8 = 3;
 
-/// How many objects are written at one time, as `phalanx data put -r` does.
+/// The number of concurrent object writes, the same as in `phalanx data put -r`.
 const OBJECTS_AT_ONCE: usize = 1_024;
 
 const SET: &str = "bench";
 
-/// The processes.
+/// The processes of the storage benchmarks.
 pub(crate) struct Stores {
     control: Helper,
     _workers: Vec<Helper>,
 }
 
 impl Stores {
-    /// Starts them; each worker has a folder of its own below this one.
+    /// Starts the processes. Each worker gets a data directory in `parent`.
     pub(crate) fn start(below: &Path) -> Result<Self, Failure> {
         let secret = Secret::generate(&SystemEntropy::new()).expose();
         let control = Helper::role("control", &[&secret, "control-0", "", "1"])?;
@@ -39,7 +39,7 @@ impl Stores {
         Ok(Self { control, _workers })
     }
 
-    /// Gives the control node an order.
+    /// Runs an order on the control node.
     pub(crate) fn measure(&mut self, order: &Order) -> Result<Figures, Failure> {
         self.control.ask(order)
     }
@@ -49,7 +49,7 @@ fn workers() -> impl Iterator<Item = NodeId> {
     (0..COPIES).filter_map(|number| format!("store-{number}").parse().ok())
 }
 
-/// Writes every file of a folder as an object, a copy to each worker.
+/// Stores every file of a directory as an object with a replica on each worker.
 pub(super) async fn put_objects(control: &Control, from: &str, to: &str) -> Result<Figures, Failure> {
     let set = set(control).await?;
     let files = std::fs::read_dir(from)?.collect::<Result<Vec<_>, _>>()?;
@@ -64,7 +64,8 @@ pub(super) async fn put_objects(control: &Control, from: &str, to: &str) -> Resu
     Ok(figures(count, bytes, begin))
 }
 
-/// The set, once each part of it has its copies.
+/// Returns the benchmark's set. On first use, creates it and writes one object to wait until its replicas are
+/// placed.
 pub(super) async fn set(control: &Control) -> Result<DataSet, Failure> {
     let sets = control.data_sets();
     let (set, name) = (control.data(SET)?, control.data(SET)?.name().clone());
@@ -75,7 +76,7 @@ pub(super) async fn set(control: &Control) -> Result<DataSet, Failure> {
     Ok(set)
 }
 
-/// Sends a file or folder to each worker, as `phalanx cp` does.
+/// Sends a file or directory to every worker, as `phalanx cp` does.
 #[cfg(unix)]
 pub(super) async fn fan_out(control: &Control, from: &str, to: &str) -> Result<Figures, Failure> {
     let workers: Vec<_> = workers().map(|name| control.worker(name)).collect();
@@ -87,7 +88,7 @@ pub(super) async fn fan_out(control: &Control, from: &str, to: &str) -> Result<F
 
 #[cfg(not(unix))]
 pub(super) async fn fan_out(_: &Control, _: &str, _: &str) -> Result<Figures, Failure> {
-    Err("files are for Unix only".into())
+    Err("file transfers are only supported on Unix".into())
 }
 
 fn figures(count: usize, bytes: u64, begin: Instant) -> Figures {

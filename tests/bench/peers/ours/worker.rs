@@ -1,4 +1,4 @@
-//! The worker's process.
+//! The worker processes of the call, transfer and storage benchmarks.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -12,14 +12,14 @@ use super::{CLUSTER, WORKER};
 use crate::Failure;
 use crate::client::{input_ends, say};
 
-/// What one worker keeps at most: all rounds, since what is removed stays for a day.
+/// The storage limit of one worker. It must fit all rounds, because deleted objects are kept for a day.
 const DATA_BYTES_MAX: u64 = 64 << 30;
 
-/// Starts it. `arguments` are the secret, the addresses of the control nodes with commas between them, and a folder for
-/// files, or `-`. It says who hosts it.
+/// Runs the worker and prints its owner's name as the greeting. `arguments` are the secret, the
+/// comma-separated control node addresses, and a directory for files or `-`.
 pub(crate) async fn worker(arguments: &[&str]) -> Result<(), Failure> {
     let [secret, addresses, folder] = arguments else {
-        return Err("a worker needs a secret, addresses, and a folder".into());
+        return Err("a worker needs a secret, control node addresses and a directory".into());
     };
     let secret: Secret = secret.parse()?;
     let addresses = addresses.split(',').map(str::parse).collect::<Result<Vec<SocketAddr>, _>>()?;
@@ -36,10 +36,11 @@ pub(crate) async fn worker(arguments: &[&str]) -> Result<(), Failure> {
     input_ends().await
 }
 
-/// Starts one that keeps files and objects. `arguments` are the secret, its name, the address of the control node, and its folder.
+/// Runs a worker that stores files and objects. `arguments` are the secret, the worker's name, the control
+/// node's address and the data directory.
 pub(crate) async fn store(arguments: &[&str]) -> Result<(), Failure> {
     let [secret, name, address, folder] = arguments else {
-        return Err("a worker with data needs a secret, a name, an address, and a folder".into());
+        return Err("a storage worker needs a secret, a name, an address and a directory".into());
     };
     let (secret, folder) = (secret.parse::<Secret>()?, Path::new(folder));
     let root = folder.join(super::ROOT);

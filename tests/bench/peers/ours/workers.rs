@@ -1,4 +1,4 @@
-//! Many workers in one process, each with a socket and a link of its own.
+//! A process that hosts many workers, each with its own socket and link.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -19,25 +19,28 @@ use crate::Failure;
 use crate::client::{Client, Nobody, say, take_orders};
 use crate::order::{Figures, Order};
 
-/// How many look for their owner at one time: on machines of their own they would share no core for it.
+/// The number of workers that connect concurrently. Unlike workers on separate machines, they compete for the
+/// CPU.
 const ATTACHING_MAX: usize = 32;
 
-/// How long one of them may take, and all to have another owner.
+/// How long one worker may take to become ready, or all workers to get a new owner.
 const ATTACH_MAX: Duration = Duration::from_secs(240);
 
-/// How often the workers are looked at: each time costs a process of thousands of them a millisecond or more, which the
-/// control nodes on the same cores would miss.
+/// How often to poll the workers' owners. Polling thousands of workers takes a millisecond or more of CPU
+/// time away from the control nodes.
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Takes orders to start them. `arguments` are the secret, the addresses of the control nodes with commas between them, and the folder
-/// that the workers find again when they come a second time, or `-`, and where they listen.
+/// Executes orders that start and monitor workers. `arguments` are the secret, the comma-separated control
+/// node addresses, a directory for persistent state or `-`, and the listen address.
 pub(crate) async fn workers(arguments: &[&str], config: Config) -> Result<(), Failure> {
     let [secret, addresses, folder, listen] = arguments else {
-        return Err("workers need a secret, addresses, a folder, and an address of their own".into());
+        return Err(
+            "a worker host needs a secret, control node addresses, a directory and a listen address".into()
+        );
     };
     let secret: Secret = secret.parse()?;
     let addresses = addresses.split(',').map(str::parse).collect::<Result<Vec<SocketAddr>, _>>()?;
-    // One pool of threads for the handlers of all.
+    // All workers share one thread pool for their handlers.
     let environment = Environment::real()?.with_meter(AtRest(SystemMeter::new().measure()));
     say("ready")?;
     let folder = (*folder != "-").then(|| folder.into());
@@ -64,7 +67,7 @@ struct Workers {
 }
 
 impl Workers {
-    /// Starts one and waits until it is ready.
+    /// Starts one worker and waits until it is ready.
     async fn start(&self, number: usize) -> Result<Worker, Failure> {
         let name = format!("worker-{number}");
         let environment = match &self.folder {
@@ -80,11 +83,11 @@ impl Workers {
             .job::<Load>(Loader);
         let worker = Box::pin(worker.start()).await?;
         let ready = timeout(ATTACH_MAX, worker.wait_for(NodeStatus::Ready)).await;
-        ready.map_err(|_| "not all workers have an owner")?;
+        ready.map_err(|_| "timed out waiting for a worker to become ready")?;
         Ok(worker)
     }
 
-    /// Starts so many and waits until all are ready.
+    /// Starts `count` workers, numbered from `from`, and waits until all are ready.
     async fn attach(&self, count: usize, from: usize) -> Result<Figures, Failure> {
         let begin = Instant::now();
         let starting = stream::iter(from..from + count).map(|number| self.start(number));
@@ -94,7 +97,7 @@ impl Workers {
         Ok(Figures { calls: count as f64, seconds, ..Figures::default() })
     }
 
-    /// Waits until so many of them, or all, have an owner of this kind.
+    /// Waits until `count` workers (all if `None`) have an owner for which `matches` returns `true`.
     async fn owned(&self, count: Option<usize>, by: impl Fn(&str) -> bool) -> Result<Figures, Failure> {
         let begin = Instant::now();
         loop {
@@ -111,7 +114,9 @@ impl Workers {
                 });
             }
             if begin.elapsed() > ATTACH_MAX {
-                return Err(format!("{owned} of {all} workers have another owner").into());
+                return Err(
+                    format!("timed out: only {owned} of {all} workers have the expected owner").into()
+                );
             }
             sleep(LOOK_INTERVAL).await;
         }
@@ -122,7 +127,7 @@ impl Client for Workers {
     type Caller = Nobody;
 
     async fn callers(&self, _: usize) -> Result<Vec<Nobody>, Failure> {
-        Err("workers make no calls".into())
+        Err("workers do not make calls".into())
     }
 
     async fn more(&self, order: &Order) -> Result<Figures, Failure> {
@@ -130,13 +135,13 @@ impl Client for Workers {
             Order::Attach { count, from } => self.attach(*count, *from).await,
             Order::Rehome { lost } => self.owned(None, |owner| owner != lost).await,
             Order::Taken { count, by } => self.owned(Some(*count), |owner| owner == by).await,
-            _ => Err(format!("workers do not know {order}").into()),
+            _ => Err(format!("workers do not support the order `{order}`").into()),
         }
     }
 }
 
-/// How full the machine was when the process began. Workers share it here, and each would tell each change that comes of all others;
-/// on machines of their own they have none to tell while they rest.
+/// A meter that always reports the machine's load at startup. With real measurements, every worker would
+/// report each load change that the others cause. Idle workers on separate machines would report none.
 struct AtRest(Metrics);
 
 impl Meter for AtRest {
