@@ -1,11 +1,12 @@
-//! Networks that let no UDP through.
+//! Clusters on networks that block UDP.
 
 use tokio::time::Instant;
 
 use crate::cluster::{Cluster, PATIENCE, seconds};
 use crate::turn::Turn;
 
-/// Starts a cluster whose hosts send no datagram to each other; each node dials over `transport`, or over any.
+/// Checks that a cluster whose hosts block UDP forms and recovers from a network partition. Nodes dial over
+/// `transport`, or over any transport if it is `None`.
 fn forms(transport: Option<&str>) {
     let _turn = Turn::take();
     let mut cluster = Cluster::plan(&[3]);
@@ -20,14 +21,19 @@ fn forms(transport: Option<&str>) {
     host.block_udp();
     cluster.start_worker("worker-1", host);
     let started = Instant::now();
-    cluster.until("the control nodes form", PATIENCE, Cluster::agreed);
-    cluster.until("every worker is served", PATIENCE, Cluster::served);
-    println!("without UDP, over {}: served after {}", transport.unwrap_or("any"), seconds(started));
+    cluster.until("the control nodes form a cluster", PATIENCE, Cluster::agreed);
+    cluster.until("every worker responds to calls", PATIENCE, Cluster::served);
+    println!(
+        "without UDP, transport {}: all workers responded after {}",
+        transport.unwrap_or("any"),
+        seconds(started)
+    );
     let before = cluster.before();
-    // Gossip, sessions and operators' questions all go over TCP now; a node that is cut off is seen, and is back.
+    // Gossip, worker sessions and operator requests all use TCP here. A disconnected node must still be
+    // detected as down, and must rejoin afterwards.
     let lonely = cluster.control_host(2);
     cluster.net.unplug(&lonely);
-    cluster.until("the others see it down", PATIENCE, |cluster| {
+    cluster.until("the other control nodes mark control-2 as down", PATIENCE, |cluster| {
         cluster.sees("control-1", &["control-2"], "down")?;
         cluster.sees("control-3", &["control-2"], "down")
     });

@@ -1,4 +1,5 @@
-//! The snippets of the pages, as doctests: what a reader copies from the front page or from `docs` compiles, and runs where it can.
+//! Runs the Rust examples in the README and in `docs` as doctests, so that code copied from them compiles
+//! and, where possible, runs.
 
 #[cfg(doctest)]
 #[doc = include_str!("../../README.md")]

@@ -1,8 +1,10 @@
-//! A node as a process of its own, to be killed: a control node that operators may ask, or a worker for stories.
+//! Runs one node in its own process, so that a test can kill it. The node is either a control node that
+//! accepts operator requests, or a worker for the `stories` tests.
 //!
-//! Arguments: `control` or `worker`, the cluster's secret, the node's name, where it is reached (`-` for where it listens),
-//! the control nodes' addresses with commas between them, and a folder. The first line of its output is the address where
-//! it listens. It ends when its input does, so that it never outlives whoever has started it.
+//! Arguments: `control` or `worker`, the cluster secret, the node name, the advertised address (`-` for the
+//! listen address), a comma-separated list of control node addresses, and a directory. The first line of
+//! output is the listen address. The process exits when its standard input closes, so it never outlives its
+//! parent.
 
 use std::error::Error;
 use std::io::Write;
@@ -18,7 +20,7 @@ use tokio::io::AsyncReadExt;
 async fn main() -> Result<(), Box<dyn Error>> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [role, secret, name, reached, peers, folder] = arguments.as_slice() else {
-        return Err("role, secret, name, where it is reached, addresses, and a folder".into());
+        return Err("usage: control|worker SECRET NAME ADVERTISED_ADDRESS PEERS DIRECTORY".into());
     };
     let filter = tracing_subscriber::EnvFilter::from_env("PHALANX_LOG");
     tracing_subscriber::fmt().with_ansi(false).with_env_filter(filter).with_writer(std::io::stderr).init();

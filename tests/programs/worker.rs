@@ -1,8 +1,9 @@
-//! A worker that runs programs, as a process of its own: so that it can be killed without a word.
+//! Runs a worker with the process driver in its own process, so that a test can kill it abruptly.
 //!
-//! Arguments: the cluster's secret, a control node's address, the worker's name, a folder, and `kill` or `keep`: whether programs
-//! may be kept; and perhaps a control group. A line on its standard input is an order to stop. The environment variable
-//! `SILENCE_MS` shortens the time after which it gives up its control node.
+//! Arguments: the cluster secret, a control node's address, the worker name, a directory, `kill` or `keep`
+//! (whether programs may outlive the worker), and optionally a cgroup. A line on standard input shuts the
+//! worker down. The environment variable `SILENCE_MS` shortens the time after which the worker considers its
+//! control node unreachable.
 
 use std::error::Error;
 
@@ -17,7 +18,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     supervise_if_asked();
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [secret, address, name, folder, keeping, group @ ..] = arguments.as_slice() else {
-        return Err("secret, address, name, folder, and `kill` or `keep`".into());
+        return Err("usage: SECRET ADDRESS NAME DIRECTORY kill|keep [CGROUP]".into());
     };
     let secret: Secret = secret.parse()?;
     let address: SocketAddr = address.parse()?;
@@ -56,5 +57,5 @@ fn main() -> Result<(), Box<dyn Error>> {
 
 #[cfg(not(target_os = "linux"))]
 fn main() -> Result<(), Box<dyn Error>> {
-    Err("programs run on Linux only".into())
+    Err("the process driver requires Linux".into())
 }

@@ -1,8 +1,9 @@
-//! A way of one's own to find the others: a bulletin board, to which control nodes pin a notice that says where they are.
-//! Two control nodes and a worker find each other by it, one more joins later, and one that leaves takes its notice down.
+//! A custom discovery strategy: a bulletin board on which control nodes post their addresses. Two control
+//! nodes and a worker find each other through it. A third control node joins later, and one that leaves
+//! removes its entry.
 //!
-//! The board is a TCP server of a few lines, here in the same program. A notice hangs for as long as the connection stands
-//! over which it was pinned, so that nobody has to tidy up after a node that has crashed.
+//! The board is a small TCP server in this program. An entry lasts as long as the connection that posted it,
+//! so a crashed node leaves no stale entry.
 //!
 //! ```text
 //! cargo run -p examples --bin custom_discovery
@@ -29,16 +30,17 @@ use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
-/// The most that a board or its reader says over one connection: 128 notices with every address that a node may have.
+/// The maximum number of bytes read from one connection. Enough for 128 entries, each with the maximum number
+/// of addresses.
 const SAID_BYTES_MAX: u64 = 1024 * 1024;
 
-/// How long to wait before a board that is away is asked again.
+/// The delay before reconnecting to an unreachable board.
 const BOARD_PAUSE: Duration = Duration::from_secs(1);
 
 /// How long the program waits for the cluster to change.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// The strategy. It keeps nothing of what it finds but the number of the edition that it has read.
+/// The discovery strategy. Its only state is the edition (version number) of the board that it last read.
 struct BulletinBoard {
     board: SocketAddr,
     edition: AtomicU64,
@@ -49,7 +51,7 @@ impl BulletinBoard {
         Self { board, edition: AtomicU64::new(0) }
     }
 
-    /// Opens a connection, and says one line.
+    /// Connects to the board and sends one line.
     async fn say(&self, line: &str) -> io::Result<BufReader<Take<TcpStream>>> {
         let mut connection = TcpStream::connect(self.board).await?;
         connection.write_all(format!("{line}\n").as_bytes()).await?;
@@ -64,29 +66,29 @@ impl BulletinBoard {
 }
 
 impl Discover for BulletinBoard {
-    /// Reads the board: the number of its edition, then the addresses of one node a line.
+    /// Reads the board. The response is the edition number, followed by one line of addresses per node.
     async fn find(&self, context: &DiscoverContext) -> Result<Candidates, DiscoverError> {
         let mut answer =
             self.say(&format!("read {}", cluster(context))).await.map_err(DiscoverError::other)?;
         let mut text = String::new();
         answer.read_to_string(&mut text).await.map_err(DiscoverError::other)?;
         let (edition, notices) =
-            text.split_once('\n').ok_or_else(|| DiscoverError::other("a torn notice"))?;
+            text.split_once('\n').ok_or_else(|| DiscoverError::other("the board's response is truncated"))?;
         self.edition.store(edition.parse().map_err(DiscoverError::other)?, Ordering::Relaxed);
-        // What is no address, somebody else has scribbled there.
+        // Anyone can write to the board, so skip lines that are not addresses.
         let addresses = notices.lines().filter_map(|line| line.parse::<AddressList>().ok()).flatten();
-        // Addresses may be names: these are looked up as those of any peer.
+        // `StaticPeers` resolves any host names among the addresses.
         StaticPeers::new(addresses).find(context).await
     }
 
-    /// The board itself says when there is another edition of it.
+    /// Waits until the board reports a new edition.
     async fn changed(&self, _: &DiscoverContext) {
         while self.wait_for_news().await.is_err() {
             sleep(BOARD_PAUSE).await;
         }
     }
 
-    /// Pins a notice, and keeps the connection by which it hangs.
+    /// Posts this node's entry, and holds the connection open until the announcement is withdrawn.
     async fn announce(
         &self,
         context: &DiscoverContext,
@@ -99,26 +101,27 @@ impl Discover for BulletinBoard {
         tokio::select! {
             biased;
             () = &mut withdrawn => {}
-            // The caller comes again, and pins it to the board that is there then.
-            _ = answer.read_to_end(&mut ignored) => return Err(DiscoverError::other("the board fell off the wall")),
+            // The caller retries after an error, which posts the entry again once the board is back.
+            _ = answer.read_to_end(&mut ignored) => return Err(DiscoverError::other("the board closed the connection")),
         }
         answer.get_mut().get_mut().shutdown().await.map_err(DiscoverError::other)?;
-        // The board hangs up once the notice is down.
+        // The board closes the connection once it has removed the entry.
         answer.read_to_end(&mut ignored).await.map(drop).map_err(DiscoverError::other)
     }
 
-    /// There is no need to look often, where one hears of changes.
+    /// Polls rarely, because `changed` already reports changes.
     fn refresh(&self) -> Refresh {
         Refresh::Every(Duration::from_secs(60))
     }
 }
 
-/// On a board for several clusters each notice says whose it is. The id follows from name and secret, and gives neither away.
+/// Returns the cluster ID, which separates the entries of clusters that share a board. The ID is derived from
+/// the cluster's name and secret, and reveals neither.
 fn cluster(context: &DiscoverContext) -> &str {
     context.cluster.as_ref().map_or("-", |cluster| &cluster.id)
 }
 
-/// What hangs on the board: by the number of the connection, cluster, node and addresses.
+/// The board's entries (cluster, node and addresses), keyed by connection number.
 #[derive(Default)]
 struct Board {
     edition: u64,
@@ -131,7 +134,7 @@ impl Board {
     }
 }
 
-/// Answers everybody who comes, each for themselves.
+/// Accepts connections to the board and serves each in its own task.
 async fn serve(listener: TcpListener, board: Arc<watch::Sender<Board>>) {
     let mut number = 0;
     while let Ok((connection, _)) = listener.accept().await {
@@ -162,7 +165,7 @@ async fn answer(mut connection: TcpStream, number: u64, board: Arc<watch::Sender
         }
         ["pin", cluster, node, addresses] => {
             pin(&board, number, Some([*cluster, *node, *addresses].map(str::to_owned)));
-            // Until they hang up, or their process is gone.
+            // Keep the entry until the client disconnects or its process dies.
             let _ = lines.next_line().await;
             pin(&board, number, None);
             Ok(())
@@ -171,7 +174,7 @@ async fn answer(mut connection: TcpStream, number: u64, board: Arc<watch::Sender
     }
 }
 
-/// Pins a notice, or takes it down.
+/// Posts the entry of connection `number`, or removes it if `notice` is `None`.
 fn pin(board: &watch::Sender<Board>, number: u64, notice: Option<[String; 3]>) {
     board.send_modify(|board| {
         board.edition += 1;
@@ -183,7 +186,7 @@ fn pin(board: &watch::Sender<Board>, number: u64, notice: Option<[String; 3]>) {
     });
 }
 
-/// The contract: a greeting.
+/// A job class whose request returns a greeting.
 struct Greeting;
 
 impl JobClass for Greeting {
@@ -199,7 +202,7 @@ impl JobClass for Greeting {
     type Error = Nothing;
 }
 
-/// The worker's half.
+/// The worker-side handler of [`Greeting`].
 struct Greeter;
 
 impl JobHandler<Greeting> for Greeter {
@@ -210,7 +213,7 @@ impl JobHandler<Greeting> for Greeter {
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    // Not that a node has found itself on the board, which it always does.
+    // Suppress the warning that a node dialed itself. Every node finds its own entry on the board.
     let levels = Targets::new()
         .with_default(LevelFilter::WARN)
         .with_target("phalanx_transport::prove", LevelFilter::ERROR);
@@ -221,7 +224,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     tokio::spawn(serve(listener, board.clone()));
     let secret = Secret::generate(&SystemEntropy::new());
 
-    println!("two control nodes and a worker know nothing but the board at {at}:");
+    println!("two control nodes and a worker know only the address of the board, {at}:");
     let started = Instant::now();
     let athens = control("athens", &secret, at).await?;
     let sparta = control("sparta", &secret, at).await?;
@@ -236,7 +239,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     println!("{}", athens.worker(worker.id()).request::<Greeting>("athens".to_owned()).await?);
     println!("  after {} ms", started.elapsed().as_millis());
 
-    println!("\na third one reads who is there, and pins its own notice:");
+    println!("\na third control node reads the board and posts its own entry:");
     let started = Instant::now();
     let thebes = control("thebes", &secret, at).await?;
     for control in [&athens, &sparta, &thebes] {
@@ -247,14 +250,14 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     println!("\nsparta leaves:");
     sparta.shutdown().await;
-    assert_eq!(board.borrow().names(), ["athens", "thebes"], "who has left is found no more");
+    assert_eq!(board.borrow().names(), ["athens", "thebes"], "a node that left should not be on the board");
     println!("{}", thebes.worker(worker.id()).request::<Greeting>("thebes again".to_owned()).await?);
 
-    println!("\nthe others end:");
+    println!("\nthe other nodes shut down:");
     worker.shutdown().await;
     thebes.shutdown().await;
     athens.shutdown().await;
-    assert!(board.borrow().notices.is_empty(), "nobody's notice is left");
+    assert!(board.borrow().notices.is_empty(), "the board should be empty");
     Ok(())
 }
 
@@ -263,7 +266,7 @@ async fn control(name: &str, secret: &Secret, board: SocketAddr) -> Result<Contr
     Ok(builder.discover(BulletinBoard::at(board)).expected_controls(2).start().await?)
 }
 
-/// Waits until a control node sees so many of them active.
+/// Waits until `control` sees `count` active control nodes.
 async fn sees(control: &Control, count: usize) -> Result<(), Box<dyn Error>> {
     let mut cluster = control.cluster();
     timeout(PATIENCE, cluster.wait_for(|view| view.roster.active().count() == count)).await??;
@@ -271,7 +274,7 @@ async fn sees(control: &Control, count: usize) -> Result<(), Box<dyn Error>> {
 }
 
 #[test]
-#[ignore = "`released` runs it in a process of its own"]
+#[ignore = "run in a separate process by `released_examples_still_work`"]
 fn program() -> Result<(), Box<dyn Error>> {
     main()
 }

@@ -1,4 +1,5 @@
-//! A cluster of two control nodes and two workers in one process: any control node asks any worker.
+//! A cluster of two control nodes and two workers in one process. Any control node can send a request to any
+//! worker.
 //!
 //! ```text
 //! cargo run -p examples --bin hello_request
@@ -13,7 +14,7 @@ use phalanx::{
 use serde::{Deserialize, Serialize};
 use tracing_subscriber::filter::LevelFilter;
 
-/// The contract: what can be asked, and what is answered.
+/// The job class, which defines the request and reply types.
 struct Greeting;
 
 #[derive(Serialize, Deserialize)]
@@ -34,7 +35,7 @@ impl JobClass for Greeting {
     type Error = Nothing;
 }
 
-/// The worker's half.
+/// The worker-side handler of [`Greeting`].
 struct Polite;
 
 impl JobHandler<Greeting> for Polite {
@@ -55,7 +56,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     let mut workers = Vec::new();
     for name in ["leonidas", "pericles"] {
-        // Workers get only their own part of the secret: with it nobody can pose as a control node.
+        // Workers get only the worker credential, which cannot be used to impersonate a control node.
         let worker = Worker::builder("hellas", secret.worker_credential())
             .id(name)
             .discover(StaticPeers::new([athens.local_addr(), sparta.local_addr()]))
@@ -83,7 +84,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let answer = athens.worker(&stranger).request::<Greeting>(Hello { from: "athens".into() }).await;
     match answer {
         Err(CallError::NotExecuted(Reason::NotFound)) => {
-            println!("athens asks xerxes: nobody knows such a worker")
+            println!("athens asks xerxes: no such worker")
         }
         other => println!("athens asks xerxes: {other:?}"),
     }
@@ -102,7 +103,7 @@ async fn control(name: &str, secret: &Secret, peers: StaticPeers) -> Result<Cont
 }
 
 #[test]
-#[ignore = "`released` runs it in a process of its own"]
+#[ignore = "run in a separate process by `released_examples_still_work`"]
 fn program() -> Result<(), Box<dyn Error>> {
     main()
 }

@@ -1,4 +1,4 @@
-//! Workers with labels: list them on any control node, choose by label, and label one anew while it runs.
+//! Worker labels: list workers from any control node, select them by label, and relabel a running worker.
 //!
 //! ```text
 //! cargo run -p examples --bin labels
@@ -14,17 +14,17 @@ use phalanx::{
 use tokio::time::timeout;
 use tracing_subscriber::filter::LevelFilter;
 
-/// How long the program waits for an event that must come.
+/// How long the program waits for an expected event.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// What each worker is labelled with at its start.
+/// The name and initial labels of each worker.
 const CAMERAS: [(&str, &str); 3] = [
     ("cam-1", "camera;site=harbour;night, room;floor=1"),
     ("cam-2", "camera;site=harbour"),
     ("cam-3", "camera;site=station;night"),
 ];
 
-/// The contract of a camera.
+/// A job class whose request returns a picture.
 struct Camera;
 
 impl JobClass for Camera {
@@ -40,7 +40,7 @@ impl JobClass for Camera {
     type Error = Nothing;
 }
 
-/// The worker's half.
+/// The worker-side handler of [`Camera`].
 struct Lens;
 
 impl JobHandler<Camera> for Lens {
@@ -68,37 +68,47 @@ async fn main() -> Result<(), Box<dyn Error>> {
             .start()
             .await?;
         worker.wait_for(NodeStatus::Ready).await;
-        // The worker knows that it has an owner a moment before the owner does, and the owner is who lists it.
+        // The worker becomes ready just before its owner finds out. Listings come from the owner, so call
+        // through it first.
         assert_eq!(athens.worker(worker.id()).status().await?, NodeStatus::Ready);
         workers.push(worker);
     }
 
     println!("the cameras, as sparta lists them:");
     let before = cameras(&sparta).await;
-    assert_eq!(before.len(), CAMERAS.len(), "each camera is listed");
+    assert_eq!(before.len(), CAMERAS.len(), "every camera should be listed");
 
-    println!("\npictures from the harbour, asked on athens:");
+    println!("\npictures from the harbour, requested on athens:");
     let mut pictures = Vec::new();
     for camera in before.iter().filter(|node| at(node, "harbour")) {
         pictures.push(athens.worker(&camera.node).request::<Camera>(()).await?);
     }
     println!("  {}", pictures.join("\n  "));
-    assert_eq!(pictures, ["a picture by cam-1", "a picture by cam-2"], "two cameras are at the harbour");
+    assert_eq!(
+        pictures,
+        ["a picture by cam-1", "a picture by cam-2"],
+        "two cameras should be at the harbour"
+    );
 
-    // Events of a worker are told where its proxy is; it is labelled through the other control node.
+    // A worker's events are emitted on its owner. Change the labels through the other control node.
     let moved = &before[1];
     let (owner, other) = if moved.owner == *athens.id() { (&athens, &sparta) } else { (&sparta, &athens) };
     let mut events = owner.subscribe();
-    println!("\n{} moves to the station; {} says so, {} hosts it:", moved.node, other.id(), owner.id());
+    println!(
+        "\n{} moves to the station; {} changes its labels, {} hosts it:",
+        moved.node,
+        other.id(),
+        owner.id()
+    );
     let labels = "camera;site=station".parse()?;
     other.worker(&moved.node).set_labels(labels).await?;
     timeout(PATIENCE, labelled(&mut events, &moved.node)).await??;
-    println!("  event on {}: {} is labelled anew", owner.id(), moved.node);
+    println!("  event on {}: {} was relabeled", owner.id(), moved.node);
 
     println!("\nthe cameras, as {} lists them now:", other.id());
     let after = cameras(other).await;
     let at_station: Vec<bool> = after.iter().map(|node| at(node, "station")).collect();
-    assert_eq!(at_station, [false, true, true], "the list follows the event");
+    assert_eq!(at_station, [false, true, true], "the listing should show the new labels");
 
     for worker in &workers {
         worker.shutdown().await;
@@ -108,15 +118,15 @@ async fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Whether a node is a camera at this site: `camera` is an item of its labels, `site` a key of the item.
+/// Returns whether the node's labels have a `camera` item whose `site` key equals `site`.
 fn at(node: &NodeSummary, site: &str) -> bool {
     node.labels.item("camera").is_some_and(|camera| camera.value("site") == Some(site))
 }
 
-/// Lists every node that is labelled as a camera, whichever control node hosts it, and prints them.
+/// Prints and returns all nodes with a `camera` label, whichever control node hosts them.
 async fn cameras(control: &Control) -> Vec<NodeSummary> {
     let mut listed = control.nodes().await;
-    assert!(listed.silent.is_empty(), "each control node answers");
+    assert!(listed.silent.is_empty(), "every control node should respond");
     listed.nodes.retain(|node| node.labels.item("camera").is_some());
     for NodeSummary { node, owner, status, labels, .. } in &listed.nodes {
         println!("  {node:<6} {status:<6} hosted by {owner:<7} {labels}");
@@ -124,7 +134,7 @@ async fn cameras(control: &Control) -> Vec<NodeSummary> {
     listed.nodes
 }
 
-/// Waits until a worker is labelled anew.
+/// Waits for the event that reports a change to the labels of `camera`.
 async fn labelled(events: &mut ClusterEvents, camera: &NodeId) -> Result<(), Box<dyn Error>> {
     while let Some(event) = events.next().await {
         if matches!(&event, ClusterEvent::Labelled { worker } if worker == camera) {
@@ -140,7 +150,7 @@ async fn control(name: &str, secret: &Secret, peers: StaticPeers) -> Result<Cont
 }
 
 #[test]
-#[ignore = "`released` runs it in a process of its own"]
+#[ignore = "run in a separate process by `released_examples_still_work`"]
 fn program() -> Result<(), Box<dyn Error>> {
     main()
 }

@@ -1,9 +1,11 @@
-//! Programs that were written against released versions compile and work with this one: the examples of version 0.1.2, as they were.
+//! Checks that programs written for released versions still compile and work. The modules are the examples of
+//! version 0.1.2, and use the API exactly as they did then.
 //!
-//! What each has beyond that is its last lines: a test that is the program. Those that take seconds run here, the others where ignored
-//! tests are run. Add the examples of another release beside them, and change none.
+//! Each module ends with a test that calls the example's `main`. The fast examples always run, and the others
+//! run with the ignored tests. To cover another release, add its examples next to these. Never change how an
+//! existing example uses the API.
 
-#![allow(deprecated, reason = "what was released is used as it was")]
+#![allow(deprecated, reason = "these programs use the API as it was released")]
 
 use std::process::{Command, Output};
 
@@ -18,10 +20,10 @@ mod labels;
 mod survives;
 mod task_and_commands;
 
-/// The programs that take a few seconds at most.
+/// The examples that finish within a few seconds.
 const QUICK: [&str; 5] = ["custom_carrier", "events", "hello_request", "labels", "task_and_commands"];
 
-/// Each in a process of its own, since a program may set up its logger once.
+/// Runs each example in its own process, because a logger can be installed only once per process.
 #[test]
 fn programs_go_on_to_work() {
     let this = std::env::current_exe().unwrap();

@@ -1,5 +1,6 @@
-//! A job class under faults: whole clusters in this one thread, in virtual time, each from a seed. Nodes crash, are cut off,
-//! stop and leave, while parcels are being booked; in the end none was booked twice, and each promise was kept.
+//! Tests a job class under faults. Each seed simulates a cluster on one thread in virtual time. Nodes crash,
+//! are partitioned, pause and leave while parcels are booked. At the end, no parcel may be booked twice and
+//! no guarantee violated.
 //!
 //! ```text
 //! cargo run -p examples --bin survives
@@ -17,13 +18,13 @@ use sim::{Class, Cluster, Faults, Report, properties};
 const CONTROLS: usize = 3;
 const WORKERS: usize = 2;
 
-/// How long things go wrong, in each of the clusters.
+/// How long faults are injected in each simulated cluster.
 const FAULT_TIME: Duration = Duration::from_secs(20);
 
-/// The seeds, unless the environment names one.
+/// The seeds to run, unless the environment variable `PHALANX_SIM_SEED` selects one.
 const SEEDS: std::ops::RangeInclusive<u64> = 1..=3;
 
-/// The contract: book the parcel of this number.
+/// A job class whose request books the parcel with the given number.
 struct Booking;
 
 impl JobClass for Booking {
@@ -39,7 +40,7 @@ impl JobClass for Booking {
     type Error = Nothing;
 }
 
-/// How often each parcel was booked. It outlives every node, as a database elsewhere does.
+/// The number of times that each parcel was booked. It survives node crashes, like an external database.
 #[derive(Clone, Default)]
 struct Book(Arc<Mutex<BTreeMap<u64, u32>>>);
 
@@ -53,17 +54,17 @@ impl Book {
     }
 }
 
-/// The worker's half.
+/// The worker-side handler.
 impl JobHandler<Booking> for Book {
     async fn request(&self, _: RequestContext, parcel: u64) -> Result<(), Nothing> {
         self.enter(parcel);
-        // Time to crash between the effect and the answer.
+        // Leave time for a crash between the side effect and the response.
         tokio::time::sleep(Duration::from_millis(20)).await;
         Ok(())
     }
 }
 
-/// What callers were told.
+/// The number of calls that ended with each outcome.
 #[derive(Clone, Default)]
 struct Told(Arc<Mutex<BTreeMap<&'static str, u32>>>);
 
@@ -83,7 +84,7 @@ fn main() {
     }
 }
 
-/// Runs one cluster through its faults, and two minutes longer.
+/// Simulates one cluster for the fault period and two more minutes.
 fn survive(seed: u64, book: &Book, told: &Told) -> Report {
     let classes = [Class::Crash, Class::LostDisk, Class::Partition, Class::Pause, Class::Loss, Class::Leave];
     let clerk = book.clone();
@@ -92,7 +93,7 @@ fn survive(seed: u64, book: &Book, told: &Told) -> Report {
         .workers(WORKERS)
         .faults(Faults::only(classes).episodes_per_minute(18.0))
         .fault_time(FAULT_TIME)
-        // The kit's own job class counts calls, tasks, events and transfers beside ours.
+        // Also run the simulator's own job class, which counts calls, tasks, events and transfers.
         .probed()
         .worker(move |builder, _| builder.job::<Booking>(clerk.clone()))
         .run_seed(seed, async |cluster| book_parcels(&cluster, book, told).await)
@@ -102,20 +103,21 @@ async fn book_parcels(cluster: &Cluster, book: &Book, told: &Told) {
     let mut parcel = 0;
     while cluster.elapsed() < FAULT_TIME {
         parcel += 1;
-        let worker: NodeId = format!("worker-{}", parcel as usize % WORKERS + 1).parse().expect("a name");
+        let worker: NodeId =
+            format!("worker-{}", parcel as usize % WORKERS + 1).parse().expect("the worker name is valid");
         let options = CallOptions { deadline: Duration::from_secs(3), ..CallOptions::default() };
         let asked = cluster.any_control().worker(&worker).with(options).request::<Booking>(parcel).await;
         match asked {
             Ok(()) => {
-                assert_eq!(book.times(parcel), 1, "parcel {parcel} is booked");
+                assert_eq!(book.times(parcel), 1, "parcel {parcel} should be booked once");
                 told.count("booked");
             }
             Err(CallError::NotExecuted(_)) => {
-                assert_eq!(book.times(parcel), 0, "parcel {parcel} is not booked");
+                assert_eq!(book.times(parcel), 0, "parcel {parcel} should not be booked");
                 told.count("not booked");
             }
             Err(_) => {
-                assert!(book.times(parcel) <= 1, "parcel {parcel} is not booked twice");
+                assert!(book.times(parcel) <= 1, "parcel {parcel} should be booked at most once");
                 told.count("in doubt");
             }
         }
@@ -134,21 +136,25 @@ fn show(report: &Report, told: &Told) {
     let counts = &report.counts;
     println!("  calls: {}, of which {} were answered", counts.calls, counts.calls_done);
     println!(
-        "  events: {}, of which {} came again after a failure; gaps: {}",
+        "  events: {}, of which {} were redelivered after a failure; gaps: {}",
         counts.events, counts.events_again, counts.gaps
     );
-    println!("  owners granted: {}, {} of them by a handover", counts.grants, counts.handovers);
+    println!("  ownership grants: {}, of which {} were handovers", counts.grants, counts.handovers);
     println!(
         "  {} datagrams in {} simulated seconds, hash {}",
         report.datagrams,
         report.simulated.as_secs(),
         &report.hash[..8]
     );
-    println!("  checked: {} promises, broken: {}\n", properties::name::ALL.len(), report.violations.len());
+    println!(
+        "  guarantees checked: {}, violated: {}\n",
+        properties::name::ALL.len(),
+        report.violations.len()
+    );
 }
 
 #[test]
-#[ignore = "`released` runs it in a process of its own"]
+#[ignore = "run in a separate process by `released_examples_still_work`"]
 fn program() {
     main();
 }

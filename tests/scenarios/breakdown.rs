@@ -1,4 +1,5 @@
-//! A part of the framework panics, which is a fault of ours: the node ends in order, and no other node counts on what is left of it.
+//! When a framework task panics, the node shuts down gracefully, so that other nodes do not rely on a partly
+//! working node.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -6,7 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use phalanx::{Environment, Liveness, NodeStatus, SystemWallClock, WallClock};
 use tests::{Cluster, soon, until};
 
-/// Panics once, when it is told to: a node reads its clock in the middle of its own work.
+/// A clock that panics once after `armed` is set. Nodes read the clock in their internal tasks, so this
+/// injects a panic there.
 #[derive(Clone, Default)]
 struct Clock {
     trips: Arc<AtomicBool>,
@@ -14,7 +16,7 @@ struct Clock {
 
 impl WallClock for Clock {
     fn unix_ms(&self) -> u64 {
-        assert!(!self.trips.swap(false, Ordering::SeqCst), "the clock trips");
+        assert!(!self.trips.swap(false, Ordering::SeqCst), "injected clock panic");
         SystemWallClock.unix_ms()
     }
 }
@@ -37,37 +39,39 @@ async fn a_node_that_misses_a_part_of_itself_leaves() {
     let (first, broken) = (cluster.control("broken-c1"), cluster.control("broken-c2"));
     assert_eq!(broken.panic(), None);
 
-    // What a peer has sent costs that peer's link at most: it may have sent the same to every node.
+    // A panic while handling a peer's message only closes that link, because the peer may have sent the same
+    // message to every node.
     clock.trips.store(true, Ordering::SeqCst);
     first.publish("news", "").unwrap();
-    until("the news has made it panic", async || !clock.trips.load(Ordering::SeqCst)).await;
-    until("they are linked again", async || {
+    until("the broadcast triggers the panic", async || !clock.trips.load(Ordering::SeqCst)).await;
+    until("the control nodes reconnect", async || {
         let view = broken.cluster().borrow().clone();
         view.members.iter().filter(|member| member.liveness == Liveness::Alive).count() == 2
     })
     .await;
     assert_eq!(broken.panic(), None);
 
-    // The part that keeps what all control nodes know looks at the clock for each change.
+    // The task that replicates metadata reads the clock on every change.
     clock.trips.store(true, Ordering::SeqCst);
     first.set_labels(cluster.worker("broken-w").id(), "lame".parse().unwrap()).await.unwrap();
-    soon("the control node ends by itself", broken.stopped()).await;
-    assert_eq!(broken.panic().as_deref(), Some("the clock trips"));
-    until("the other one was told so", async || {
+    soon("the control node stops itself", broken.stopped()).await;
+    assert_eq!(broken.panic().as_deref(), Some("injected clock panic"));
+    until("the other control node sees it leave", async || {
         let view = first.cluster().borrow().clone();
         view.members.iter().any(|member| member.boot == *broken.boot() && member.liveness == Liveness::Left)
     })
     .await;
 
     let worker = cluster.worker("broken-w");
-    soon("the worker is there", worker.wait_for(NodeStatus::Ready)).await;
-    until("the first control node hosts it", async || worker.owner().as_ref() == Some(first.id())).await;
+    soon("the worker is ready", worker.wait_for(NodeStatus::Ready)).await;
+    until("the first control node hosts the worker", async || worker.owner().as_ref() == Some(first.id()))
+        .await;
     other_clock.trips.store(true, Ordering::SeqCst);
-    // The worker writes down how it is.
+    // Persisting the new state makes the worker read the clock.
     worker.standby().await;
-    soon("the worker ends by itself", worker.stopped()).await;
-    assert_eq!(worker.panic().as_deref(), Some("the clock trips"));
-    until("its control node was told so", async || {
+    soon("the worker stops itself", worker.stopped()).await;
+    assert_eq!(worker.panic().as_deref(), Some("injected clock panic"));
+    until("the control node sees the worker stop", async || {
         let workers = first.workers().await;
         workers.iter().any(|info| info.worker == *worker.id() && info.status == NodeStatus::Stopped)
     })

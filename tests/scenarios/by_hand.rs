@@ -1,4 +1,4 @@
-//! Clusters without discovery: links are made by hand, and several clusters live in one process.
+//! Clusters without discovery: nodes are connected manually, and several clusters can share a process.
 
 use phalanx::{ConnectError, Control, NodeStatus, Secret, SystemEntropy, Worker};
 use tests::{Ask, Ledger, OWN_ADDRESS, Probe, Prober, soon, until};
@@ -18,9 +18,9 @@ async fn without_discovery_nodes_wait_until_they_are_linked_by_hand() {
     let secret = Secret::generate(&SystemEntropy::new());
     let (one, two) = (control("hand", &secret, "hand-c1").await, control("hand", &secret, "hand-c2").await);
     let lone = worker("hand", &secret, "hand-w").await;
-    soon("the worker looks for an owner", lone.wait_for(NodeStatus::Connecting)).await;
+    soon("the worker starts connecting", lone.wait_for(NodeStatus::Connecting)).await;
     assert_eq!(one.connect(&two.local_addr().to_string()).await.unwrap().as_str(), "hand-c2");
-    until("both are one cluster", async || {
+    until("the control nodes form a cluster", async || {
         let owner = |control: &Control| control.ownership().borrow().acting_owner(lone.id());
         let all = [&one, &two]
             .into_iter()
@@ -57,11 +57,11 @@ async fn a_worker_that_cannot_dial_is_dialled_when_it_comes_back() {
     let first = start(OWN_ADDRESS).await.unwrap();
     let listen = first.local_addr().to_string();
     control.connect(&listen).await.unwrap();
-    soon("it has an owner", first.wait_for(NodeStatus::Ready)).await;
+    soon("the worker has an owner", first.wait_for(NodeStatus::Ready)).await;
     drop(first);
-    // It knows nobody: without discovery and without a store it waits to be found.
+    // Without discovery or a store, the worker knows no address and must wait to be dialed.
     let second = tests::first("the port is free", async || start(&listen).await.ok()).await;
-    soon("its control node has found it", second.wait_for(NodeStatus::Ready)).await;
+    soon("the control node reconnects to the worker", second.wait_for(NodeStatus::Ready)).await;
     let answer = control.worker(second.id()).request::<Probe>(Ask::Echo(1, "back".into())).await.unwrap();
     assert_eq!(answer.text, "back");
     second.shutdown().await;
@@ -73,16 +73,18 @@ async fn several_clusters_live_in_one_process_and_know_nothing_of_each_other() {
     let secrets = [Secret::generate(&SystemEntropy::new()), Secret::generate(&SystemEntropy::new())];
     let mut nodes = Vec::new();
     for (name, secret) in ["red", "blue"].into_iter().zip(&secrets) {
-        // The same names in both.
+        // Both clusters use the same node names.
         nodes.push((control(name, secret, "several-c").await, worker(name, secret, "several-w").await));
     }
     for (control, worker) in &nodes {
         control.connect(&worker.local_addr().to_string()).await.unwrap();
     }
     for (control, worker) in &nodes {
-        soon("its own control node hosts it", worker.wait_for(NodeStatus::Ready)).await;
-        until("it hosts its own worker and the other one", async || control.nodes().await.nodes.len() == 2)
-            .await;
+        soon("the worker is hosted in its own cluster", worker.wait_for(NodeStatus::Ready)).await;
+        until("the control node lists only itself and its worker", async || {
+            control.nodes().await.nodes.len() == 2
+        })
+        .await;
         control.worker(worker.id()).request::<Probe>(Ask::Echo(1, String::new())).await.unwrap();
     }
     let across = nodes[0].0.connect(&nodes[1].0.local_addr().to_string()).await;

@@ -1,4 +1,5 @@
-//! How a call can end: each way has a type of its own, at the owner and through another control node alike.
+//! Each outcome of a call has its own type, whether the call is made on the worker's owner or forwarded by
+//! another control node.
 
 use std::time::Duration;
 
@@ -6,10 +7,10 @@ use phalanx::{CallError, CallOptions, JobClass, JobHandler, NodeId, Nothing, Rea
 use tests::{Ask, Cluster, Oops, Probe, shared, soon, until};
 use tokio::time::Instant;
 
-/// Nobody has a handler for this class.
+/// A job class that no worker has a handler for.
 struct Unheard;
 
-/// Its handler implements nothing.
+/// A job class whose handler implements no methods.
 struct Silent;
 
 /// The next version of [`Probe`].
@@ -40,7 +41,7 @@ struct Mute;
 
 impl JobHandler<Silent> for Mute {}
 
-/// The worker that is asked here, but for where it says otherwise.
+/// The worker of the shared cluster that these tests call by default.
 const WORKER: &str = "shared-w1";
 
 fn not_executed<T, E>(reason: Reason) -> Result<T, CallError<E>> {
@@ -66,9 +67,10 @@ async fn what_a_worker_does_not_take_is_refused_with_the_reason() {
         let mute = cluster.through(&control, "take-mute");
         let refused = mute.request::<Silent>(text.clone()).await.unwrap_err();
         assert_eq!(refused.reason(), Some(&Reason::NotSupported), "{refused:?}");
-        // Whether a task is supported is known only once it has begun: its end says so.
+        // The worker finds out that a task is unsupported only after starting it, so the error is the task's
+        // result.
         let task = mute.start::<Silent>(text).await.unwrap();
-        let end = soon("an unsupported task ends", task.output()).await;
+        let end = soon("the unsupported task ends", task.output()).await;
         assert_eq!(end, Err(TaskError::Aborted(Reason::NotSupported)));
     }
     cluster.shutdown().await;
@@ -84,12 +86,12 @@ async fn a_request_that_is_too_large_is_never_sent() {
             panic!("{answer:?}")
         };
         assert!(bytes > bytes_max && bytes_max == 1 << 20, "{bytes} {bytes_max}");
-        // What fits goes through, answer and all.
+        // A request just under the limit succeeds, and so does its response.
         let text = "x".repeat((1 << 20) - 128);
         let answer = handle.request::<Probe>(Ask::Echo(fits, text.clone())).await.unwrap();
         assert!(answer.text == text);
         assert_eq!((shared().ledger.begun(number), shared().ledger.begun(fits)), (0, 1));
-        // Nobody is looked for before that.
+        // The size is checked before the worker is looked up.
         let nobody =
             shared().through(&control, "nobody").request::<Probe>(Ask::Fail("x".repeat(1 << 20))).await;
         assert!(matches!(nobody, Err(CallError::NotExecuted(Reason::TooLarge { .. }))), "{nobody:?}");
@@ -109,11 +111,11 @@ async fn at_the_deadline_the_handler_is_dropped_and_the_caller_is_told() {
     let options = CallOptions { deadline: Duration::from_millis(300), ..CallOptions::default() };
     for control in shared().both_ways(WORKER) {
         let handle = shared().through(&control, WORKER).with(options.clone());
-        until("the worker itself says in time that the time is over", async || {
+        until("the worker reports the deadline before the caller times out", async || {
             let (number, since) = (shared().ledger.number(), Instant::now());
             let answer = handle.request::<Probe>(Ask::Hang(number)).await.unwrap_err();
             let took = since.elapsed();
-            // Half of this is the promise, and half is for a machine with other things to do.
+            // One second is the guaranteed bound, and the other is slack for a loaded machine.
             assert!(took < options.deadline + Duration::from_secs(2), "{took:?}");
             assert_eq!(answer.reason(), Some(&Reason::DeadlineExceeded), "{answer:?}");
             let is_its_word = matches!(answer, CallError::Aborted(_));
@@ -157,8 +159,10 @@ async fn a_worker_that_is_full_says_so_and_takes_the_next_one_later() {
     let third = handle.request::<Probe>(Ask::Hang(3)).await;
     assert!(matches!(third, Err(CallError::NotExecuted(Reason::Busy(_)))), "{third:?}");
     first.abort();
-    until("there is room again", async || handle.request::<Probe>(Ask::Echo(4, String::new())).await.is_ok())
-        .await;
+    until("the worker has capacity again", async || {
+        handle.request::<Probe>(Ask::Echo(4, String::new())).await.is_ok()
+    })
+    .await;
     assert_eq!(cluster.ledger.begun(3), 0);
     second.abort();
     cluster.shutdown().await;
@@ -175,11 +179,10 @@ async fn a_control_node_that_has_stopped_says_so() {
         async move { handle.request::<Probe>(Ask::Hang(hang)).await }
     });
     cluster.ledger.wait_begun(hang).await;
-    soon("it stops", control.shutdown()).await;
-    let answer = soon("what is in flight ends", in_flight).await.unwrap();
+    soon("the control node shuts down", control.shutdown()).await;
+    let answer = soon("the in-flight call ends", in_flight).await.unwrap();
     assert_eq!(answer, Err(CallError::Unknown(Reason::ShuttingDown)));
-    let answer =
-        soon("what comes later is refused", handle.request::<Probe>(Ask::Echo(0, String::new()))).await;
+    let answer = soon("a later call is refused", handle.request::<Probe>(Ask::Echo(0, String::new()))).await;
     assert_eq!(answer, not_executed(Reason::ShuttingDown));
     cluster.shutdown().await;
 }

@@ -1,4 +1,4 @@
-//! Choosing where: labels, spread, explanations, and a key that keeps its worker.
+//! Worker selection: labels, spread, explanations, and stable assignment by key.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use phalanx::{
 };
 use tests::{Cluster, Probe, Work, until};
 
-/// Two control nodes, and workers in two zones, of which two have a GPU.
+/// Starts two control nodes and four workers in two zones. One worker in each zone has a GPU.
 async fn fleet() -> Cluster {
     let mut cluster = Cluster::start(&["athens", "sparta"], &[]).await;
     for (name, labels) in [
@@ -48,7 +48,7 @@ async fn a_task_goes_where_its_labels_say_and_is_spread() {
     for _ in 0..4 {
         tasks.push(athens.submit::<Probe>(Work::Listen, &selected("zone in (a, b)"), &spread).await.unwrap());
     }
-    // Four ran in zone a before: all of these went to the other one.
+    // Zone a already runs four tasks, so all four new ones go to zone b.
     assert!(names(&tasks).is_subset(&["bee", "dog"].map(str::to_owned).into()), "{:?}", names(&tasks));
 }
 
@@ -58,11 +58,11 @@ async fn what_cannot_be_placed_is_refused_at_once_with_the_reasons() {
     let sparta = cluster.control("sparta");
     let preferences = Preferences::new(Ranking::Random);
     let refused = sparta.submit::<Probe>(Work::Listen, &selected("tpu"), &preferences).await.err().unwrap();
-    // The control nodes work too.
+    // The two control nodes also count as workers.
     assert_eq!(refused.to_string(), "no worker can take the task: of 6 workers: 6 lack tpu");
     assert!(matches!(&refused, SubmitError::NeverPlaceable(never) if !never.may_pass()));
     cluster.worker("bee").standby().await;
-    until("its owner knows that it stands by", async || {
+    until("the owner sees that bee is on standby", async || {
         let workers = sparta.nodes().await.nodes;
         workers.iter().any(|worker| worker.node.as_str() == "bee" && worker.status == NodeStatus::Standby)
     })
@@ -91,11 +91,11 @@ async fn a_key_keeps_its_worker_on_every_control_node_and_finds_another_when_tha
     assert_eq!(owner(&cluster, "sparta").await, first);
     assert_eq!(owner(&cluster, "athens").await, first);
     cluster.take_worker(first.as_str()).shutdown().await;
-    until("another worker has the key", async || owner(&cluster, "athens").await != first).await;
+    until("the key moves to another worker", async || owner(&cluster, "athens").await != first).await;
     assert_eq!(owner(&cluster, "sparta").await, owner(&cluster, "athens").await);
 }
 
-/// A machine that is always as full as this.
+/// A meter that always reports the given CPU usage.
 struct Full(f64);
 
 impl Meter for Full {
@@ -114,7 +114,7 @@ async fn the_least_loaded_worker_by_what_workers_measure_takes_the_task() {
     }
     cluster.formed().await;
     let sparta = cluster.control("sparta");
-    until("every worker has said how full it is", async || {
+    until("every worker has reported its CPU usage", async || {
         let fleet = sparta.nodes().await.nodes.into_iter().filter(|node| !node.labels.is_empty());
         let known: Vec<Option<u8>> = fleet.map(|node| node.usage.cpu_percent).collect();
         known == [Some(90), Some(20), Some(70)]
@@ -132,7 +132,7 @@ async fn the_least_loaded_worker_by_what_workers_measure_takes_the_task() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_real_machine_is_measured() {
     let cluster = Cluster::start(&["athens"], &["camera"]).await;
-    until("memory and load of this machine are known", async || {
+    until("every node has reported its memory usage and load", async || {
         let nodes = cluster.control("athens").nodes().await.nodes;
         nodes.iter().all(|node| node.usage.memory_percent.is_some() && node.usage.load_percent.is_some())
     })

@@ -1,5 +1,5 @@
-//! Discovery only adds: whatever it answers, nobody who is a member is lost by it; and who was away at the start is found
-//! when it comes.
+//! Discovery only adds peers. No discovery result disconnects a member, and a node that was unreachable at
+//! startup is connected once it appears.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -11,10 +11,10 @@ use phalanx::{
 };
 use tests::{soon, until};
 
-/// What a place answers that everybody can write on.
+/// The result that a [`FakeDiscovery`] returns for a lookup.
 type Answer = Result<Vec<SocketAddr>, &'static str>;
 
-/// A place where nodes are told, and tell, where they are.
+/// A discovery strategy whose result the test sets, and which records announcements and lookups.
 #[derive(Clone)]
 struct Board(Arc<Mutex<Notes>>);
 
@@ -29,18 +29,18 @@ impl Board {
         Self(Arc::new(Mutex::new(Notes { answer: Ok(Vec::new()), announced: Vec::new(), asked: 0 })))
     }
 
-    fn answer(&self, answer: Answer) {
-        self.0.lock().unwrap().answer = answer;
+    fn answer(&self, result: Answer) {
+        self.0.lock().unwrap().answer = result;
     }
 
     fn announced(&self) -> Vec<String> {
         self.0.lock().unwrap().announced.clone()
     }
 
-    /// Waits until it was asked so often from now on.
+    /// Waits for `times` more lookups.
     async fn asked(&self, times: usize) {
         let enough = self.0.lock().unwrap().asked + times;
-        until("discovery is asked", async || self.0.lock().unwrap().asked >= enough).await;
+        until("discovery is queried", async || self.0.lock().unwrap().asked >= enough).await;
     }
 }
 
@@ -82,7 +82,7 @@ fn sees(control: &Control, count: usize) -> bool {
 #[tokio::test(flavor = "multi_thread")]
 async fn partial_empty_and_failing_answers_disconnect_nobody() {
     let secret = Secret::generate(&SystemEntropy::new());
-    // The board of the node that is watched is its own, so that it is known how often that was asked.
+    // The observed node gets a separate strategy, so that its lookups can be counted.
     let (board, others) = (Board::new(), Board::new());
     let one = control(&secret, "one", &board).await;
     others.answer(Ok(vec![one.local_addr()]));
@@ -90,13 +90,16 @@ async fn partial_empty_and_failing_answers_disconnect_nobody() {
     let worker = Worker::builder("boards", secret.worker_credential()).id("w").listen("127.0.0.1:0");
     let worker = worker.discover(board.clone()).start().await.unwrap();
     board.answer(Ok(vec![one.local_addr(), two.local_addr(), three.local_addr()]));
-    until("three are one cluster", async || [&one, &two, &three].iter().all(|control| sees(control, 3)))
-        .await;
+    until("the three control nodes form a cluster", async || {
+        [&one, &two, &three].iter().all(|control| sees(control, 3))
+    })
+    .await;
     soon("the worker has an owner", worker.wait_for(NodeStatus::Ready)).await;
     let mut events = one.subscribe();
-    for answer in [Ok(vec![two.local_addr()]), Ok(Vec::new()), Err("the board is gone")] {
+    for answer in [Ok(vec![two.local_addr()]), Ok(Vec::new()), Err("discovery is unavailable")] {
         board.answer(answer);
-        // A look-up is asked for seldom where all is well: a worker without an owner would ask at once.
+        // A healthy cluster rarely does a lookup, so this may time out. A worker without an owner would do
+        // one immediately.
         tokio::time::timeout(Duration::from_secs(3), board.asked(1)).await.ok();
         assert!(sees(&one, 3) && sees(&two, 3) && sees(&three, 3));
         assert_eq!(worker.status(), NodeStatus::Ready);
@@ -112,7 +115,7 @@ async fn partial_empty_and_failing_answers_disconnect_nobody() {
 async fn who_cannot_be_reached_at_the_start_is_linked_when_it_can() {
     let secret = Secret::generate(&SystemEntropy::new());
     let (board, unused) = (Board::new(), Board::new());
-    // An address where nobody is yet: bound and given back.
+    // Get an unused address by binding a socket and closing it.
     let later = std::net::UdpSocket::bind(tests::OWN_ADDRESS).unwrap().local_addr().unwrap();
     board.answer(Ok(vec![later]));
     let one = control(&secret, "one", &board).await;
@@ -121,11 +124,11 @@ async fn who_cannot_be_reached_at_the_start_is_linked_when_it_can() {
         let view = control.discovery().borrow().clone();
         view.sockets.iter().find(|known| known.socket == later).and_then(|known| known.error.clone())
     };
-    until("people are told why", async || error(&one).is_some()).await;
+    until("the dial error is reported", async || error(&one).is_some()).await;
     let two = Control::builder("boards", &secret).id("two").listen(&later.to_string());
     let two = two.discover(unused).start().await.unwrap();
-    until("they are one cluster", async || sees(&one, 2) && sees(&two, 2)).await;
-    until("nothing is wrong any more", async || error(&one).is_none()).await;
+    until("the control nodes form a cluster", async || sees(&one, 2) && sees(&two, 2)).await;
+    until("the dial error is cleared", async || error(&one).is_none()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -135,14 +138,14 @@ async fn control_nodes_are_announced_until_they_leave_and_workers_never() {
     let (one, two) = (control(&secret, "one", &board).await, control(&secret, "two", &board).await);
     let worker = Worker::builder("boards", secret.worker_credential()).id("w").listen("127.0.0.1:0");
     let _worker = worker.discover(board.clone()).start().await.unwrap();
-    until("both are announced", async || {
+    until("both control nodes are announced", async || {
         let mut announced = board.announced();
         announced.sort();
         announced == ["one", "two"]
     })
     .await;
     one.shutdown().await;
-    assert_eq!(board.announced(), ["two"], "who leaves has taken it back by then");
+    assert_eq!(board.announced(), ["two"], "shutdown should withdraw the announcement");
     drop(two);
 }
 
@@ -159,10 +162,14 @@ async fn an_address_that_two_control_nodes_tell_is_a_notice_until_one_of_them_ha
     let b = start("b").await;
     let mut notices = a.notices();
     let names_both = |notice: &Notice| match notice {
-        Notice::WrongAddress { reason, .. } => reason.starts_with("a and b say that they are at"),
+        Notice::WrongAddress { reason, .. } => reason.starts_with("a and b advertise the same address"),
         _ => false,
     };
-    soon("a tells people", notices.wait_for(|notices| notices.iter().any(names_both))).await.unwrap();
+    soon("node a raises the notice", notices.wait_for(|notices| notices.iter().any(names_both)))
+        .await
+        .unwrap();
     b.shutdown().await;
-    soon("a takes it back", notices.wait_for(|notices| !notices.iter().any(names_both))).await.unwrap();
+    soon("node a clears the notice", notices.wait_for(|notices| !notices.iter().any(names_both)))
+        .await
+        .unwrap();
 }

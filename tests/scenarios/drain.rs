@@ -1,4 +1,4 @@
-//! A control node that is to go gives its workers away, and says what holds up those that are left.
+//! A draining control node hands over its workers, and reports what blocks those that remain.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use phalanx::{
 use tests::{Ask, Cluster, Probe, Said, What, Work, soon};
 use tokio::sync::watch;
 
-/// A class whose events wait in their handler until a gate is opened.
+/// A job class whose event handler blocks until a gate opens.
 enum Gate {}
 
 impl JobClass for Gate {
@@ -25,7 +25,7 @@ impl JobClass for Gate {
     type Error = String;
 }
 
-/// The worker's half: it says one number.
+/// The worker-side handler of [`Gate`]. Its task emits one number and waits to be stopped.
 struct Knock;
 
 impl JobHandler<Gate> for Knock {
@@ -36,7 +36,8 @@ impl JobHandler<Gate> for Knock {
     }
 }
 
-/// A control node's half: it says that it was asked, and lets nothing pass while the gate is shut.
+/// The event handler of [`Gate`]. It records which control node got each event, and blocks while that node's
+/// gate is shut.
 #[derive(Clone)]
 struct Keeper {
     on: &'static str,
@@ -54,7 +55,7 @@ impl EventHandler<Gate> for Keeper {
     }
 }
 
-/// Two control nodes and a worker, whose only task has an event that its owner's handler does not let go.
+/// Two control nodes and a worker with one task, whose event is blocked in the handler on the worker's owner.
 struct Gated {
     cluster: Cluster,
     leaver: Control,
@@ -79,7 +80,7 @@ async fn gated(controls: [&'static str; 2], worker: &str) -> Gated {
     let [owner, stayer] = cluster.both_ways(worker);
     shut.send_replace(controls.into_iter().find(|name| *name == owner));
     let task = cluster.through(&stayer, worker).start::<Gate>(1).await.unwrap().id().clone();
-    soon("the handler has the event", asked.clone().wait_for(|asked| !asked.is_empty())).await.unwrap();
+    soon("the handler receives the event", asked.clone().wait_for(|asked| !asked.is_empty())).await.unwrap();
     let leaver = cluster.take_control(&owner);
     Gated { cluster, leaver, stayer, task, asked, shut }
 }
@@ -98,18 +99,18 @@ async fn a_drain_names_the_handler_that_holds_it_up_and_ends_when_that_returns()
         let mut blocked = progress.blocked.iter();
         progress.left == 1 && blocked.any(|blocked| is_named(&blocked.reason) && blocked.waited.as_secs() > 0)
     });
-    let held_up = soon("the handler is named", held_up).await.unwrap().clone();
+    let held_up = soon("the drain reports the handler", held_up).await.unwrap().clone();
     let blocked = &held_up.blocked[0];
     assert_eq!(blocked.worker.as_str(), "gate-w");
     let BlockReason::Handler { task: named, class } = &blocked.reason else { panic!("{held_up:?}") };
     assert_eq!((named, &*class.name), (&task, "gate"));
     let total = held_up.total;
-    assert_eq!((held_up.released, held_up.left), (0, 1), "everybody else moves all the same: {held_up:?}");
+    assert_eq!((held_up.released, held_up.left), (0, 1), "the other workers should still move: {held_up:?}");
     shut.send_replace(None);
-    let done = soon("everything is handed over", drain.finished()).await;
+    let done = soon("all workers are handed over", drain.finished()).await;
     assert_eq!((done.moved, done.left, done.released), (total, 0, 0), "{done:?}");
-    assert_eq!(asked.borrow().len(), 1, "the event was handled once");
-    soon("the leaver goes", leaver.shutdown()).await;
+    assert_eq!(asked.borrow().len(), 1, "the event should be handled once");
+    soon("the drained node shuts down", leaver.shutdown()).await;
     cluster.shutdown().await;
 }
 
@@ -117,17 +118,17 @@ async fn a_drain_names_the_handler_that_holds_it_up_and_ends_when_that_returns()
 async fn what_is_left_at_the_deadline_is_released_and_said_to_be_so() {
     let Gated { cluster, leaver, stayer, task, asked, shut } = gated(["late-c1", "late-c2"], "late-w").await;
     let drain = leaver.drain(DrainOptions { deadline: Duration::from_secs(2) }).await;
-    let done = soon("the time is up", drain.finished()).await;
+    let done = soon("the drain deadline passes", drain.finished()).await;
     assert_eq!((done.released, done.left, done.moved), (1, 0, done.total - 1), "{done:?}");
     let why: Vec<_> = done.blocked.iter().map(|blocked| (blocked.worker.as_str(), &blocked.reason)).collect();
     let class = phalanx::ClassId { name: "gate".into(), version: 1 };
     assert_eq!(why, [("late-w", &BlockReason::Handler { task, class })]);
-    // What the handler had in hand comes again at the next owner.
+    // The event that the handler was processing is redelivered to the new owner.
     let again = asked.clone();
-    soon("the stayer has it", again.clone().wait_for(|asked| asked.len() == 2)).await.unwrap();
+    soon("the new owner receives the event", again.clone().wait_for(|asked| asked.len() == 2)).await.unwrap();
     assert_eq!(again.borrow()[1], stayer);
     shut.send_replace(None);
-    soon("the leaver goes", leaver.shutdown()).await;
+    soon("the drained node shuts down", leaver.shutdown()).await;
     cluster.shutdown().await;
 }
 
@@ -141,12 +142,12 @@ async fn a_drained_node_hosts_nobody_and_can_be_asked_for_anything() {
     cluster.record.wait_events(task.id(), 10).await;
     let control = cluster.control(&leaver);
     let drain = control.drain(DrainOptions::default()).await;
-    // A second one looks on.
+    // A second call observes the drain that is already running.
     let second = control.drain(DrainOptions::default()).await;
-    let done = soon("everything is handed over", drain.finished()).await;
+    let done = soon("all workers are handed over", drain.finished()).await;
     assert_eq!((done.total, done.moved), (mine, mine), "{done:?}");
     assert_eq!(done.blocked, []);
-    assert_eq!(soon("the second one ends too", second.finished()).await, done);
+    assert_eq!(soon("the second drain finishes too", second.finished()).await, done);
     assert!(control.workers().await.iter().all(|info| info.hosted.is_none()));
     for worker in workers {
         let handle = control.worker(NodeId::new(worker).unwrap());
@@ -164,7 +165,7 @@ async fn workers_that_nobody_can_take_stay_and_are_not_waited_for() {
     let cluster = Cluster::start(&["lone-c1"], &["lone-w1"]).await;
     let control = cluster.control("lone-c1");
     let drain = control.drain(DrainOptions::default()).await;
-    let done = soon("there is nobody to wait for", drain.finished()).await;
+    let done = soon("the drain finishes without waiting", drain.finished()).await;
     assert_eq!((done.total, done.left, done.released), (2, 2, 0), "{done:?}");
     assert!(done.blocked.iter().all(|blocked| blocked.reason == BlockReason::NoReceiver), "{done:?}");
     let hosted = hosted_by(&cluster, "lone-c1").await;

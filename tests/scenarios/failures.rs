@@ -1,4 +1,4 @@
-//! What goes wrong in user code ends that request or task with a reason, and nothing else.
+//! A panic or error in application code ends only that request or task, with a reason.
 
 use std::time::Duration;
 
@@ -22,8 +22,8 @@ async fn a_panic_in_a_request_ends_that_request_only() {
         });
         ledger.wait_begun(number).await;
 
-        let answer = worker.request::<Probe>(Ask::Panic("the request trips".into())).await;
-        assert_eq!(answer, Err(CallError::Aborted(Reason::Panicked("the request trips".into()))));
+        let answer = worker.request::<Probe>(Ask::Panic("injected request panic".into())).await;
+        assert_eq!(answer, Err(CallError::Aborted(Reason::Panicked("injected request panic".into()))));
 
         assert_eq!(task.command(Knob::Note(7)).await, Ok(1));
         let echo = worker.request::<Probe>(Ask::Echo(ledger.number(), "well".into())).await.unwrap();
@@ -41,25 +41,25 @@ async fn a_panic_or_an_error_in_a_task_ends_that_task_only() {
     for control in shared().both_ways(WORKER) {
         let worker = shared().through(&control, WORKER);
         let neighbour = worker.start::<Probe>(Work::Listen).await.unwrap();
-        let task = worker.start::<Probe>(Work::Panic("the task trips".into())).await.unwrap();
-        let end = Err(TaskError::Aborted(Reason::Panicked("the task trips".into())));
-        assert_eq!(soon("a task that panicked ends", task.output()).await, end);
+        let task = worker.start::<Probe>(Work::Panic("injected task panic".into())).await.unwrap();
+        let end = Err(TaskError::Aborted(Reason::Panicked("injected task panic".into())));
+        assert_eq!(soon("the panicked task ends", task.output()).await, end);
         let entries = record.wait_ended(task.id()).await;
         assert_eq!(entries.iter().map(|seen| seen.what.clone()).collect::<Vec<_>>(), [What::Ended(end)]);
 
         let task = worker.start::<Probe>(Work::Fail("no".into())).await.unwrap();
         let end = Err(TaskError::Failed(Oops("no".into())));
-        assert_eq!(soon("a task that failed ends", task.output()).await, end);
+        assert_eq!(soon("the failed task ends", task.output()).await, end);
         let late = task.command(Knob::Note(1)).await.unwrap_err();
         assert!(matches!(late.reason(), Some(Reason::TaskEnded | Reason::NoSuchTask)), "{late:?}");
 
         assert_eq!(neighbour.command(Knob::Note(7)).await, Ok(1));
         assert_eq!(neighbour.command(Knob::Finish).await, Ok(0));
-        assert_eq!(soon("the neighbour ends", neighbour.output()).await, Ok("7".into()));
+        assert_eq!(soon("the other task ends", neighbour.output()).await, Ok("7".into()));
     }
 }
 
-/// How long handlers block their threads below, and how much silence is allowed: far less.
+/// How long the handlers block their threads. This is well above the heartbeat timeout, `SILENCE_MAX`.
 const BLOCKED: Duration = Duration::from_secs(3);
 const SILENCE_MAX: Duration = Duration::from_millis(1_750);
 
@@ -71,7 +71,7 @@ async fn handlers_that_block_every_thread_they_have_delay_no_heartbeat() {
     let cluster = Cluster::start_with(config, &["block-c1", "block-c2"], &["block-w1", "block-w2"]).await;
     let mut events: Vec<_> = cluster.controls().map(|control| control.subscribe()).collect();
 
-    // A worker, and a control node as a worker: the latter must go on as a control node.
+    // Block the handlers of a worker and of a control node. The control node must keep routing calls.
     let threads = u64::try_from(std::thread::available_parallelism().map_or(1, usize::from)).unwrap();
     let mut blocked = Vec::new();
     for (worker, base) in [("block-w1", 0), ("block-c1", 100)] {
@@ -94,12 +94,12 @@ async fn handlers_that_block_every_thread_they_have_delay_no_heartbeat() {
     }
     assert!(
         since.elapsed() < BLOCKED && blocked.iter().all(|call| !call.is_finished()),
-        "calls were held up"
+        "blocked handlers delayed other calls"
     );
     for answer in join_all(blocked).await {
         assert_eq!(answer.unwrap().map(|answer| answer.text), Ok(String::new()));
     }
-    assert!(since.elapsed() > SILENCE_MAX, "the test blocks longer than a session may be silent");
+    assert!(since.elapsed() > SILENCE_MAX, "the handlers should block for longer than the heartbeat timeout");
     for events in &mut events {
         while let Ok(event) = tokio::time::timeout(Duration::ZERO, events.next()).await {
             let lost = matches!(&event, Some(ClusterEvent::Worker { status: NodeStatus::NotConnected, .. }));

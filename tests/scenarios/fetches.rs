@@ -1,4 +1,4 @@
-//! Transfers from a task: what was asked for comes whole and verified, or both ends learn why it does not.
+//! Transfers from a task: the data arrives complete and verified, or both ends get an error.
 
 use futures_util::future::join_all;
 use phalanx::{DrainOptions, Fetch, Reason, TaskHandle, TransferError};
@@ -8,8 +8,8 @@ const WORKER: &str = "shared-w3";
 
 const MEGABYTE: u64 = 1 << 20;
 
-/// What is on the way at most while nobody reads: the queue at the worker, and on each of two links a window of a stream and a
-/// chunk or two, with room to spare.
+/// An upper bound on the bytes in flight while the reader is idle. It covers the worker's queue, plus a
+/// stream window and a chunk or two on each of two links, with some margin.
 const ON_THE_WAY_MAX: u64 = 8 * MEGABYTE;
 
 async fn listen(cluster: &Cluster, control: &str, worker: &str) -> TaskHandle<Probe> {
@@ -17,28 +17,28 @@ async fn listen(cluster: &Cluster, control: &str, worker: &str) -> TaskHandle<Pr
 }
 
 async fn fetch(task: &TaskHandle<Probe>, wanted: &Wanted) -> Fetch {
-    soon("the task is asked", task.fetch(wanted.note())).await.unwrap()
+    soon("the fetch starts", task.fetch(wanted.note())).await.unwrap()
 }
 
-/// Reads to the end: how many bytes came, their hash, and how it ended.
+/// Reads a fetch to its end. Returns the byte count, the hash of the bytes, and the result.
 async fn read(fetch: &mut Fetch) -> (u64, blake3::Hash, Result<(), TransferError>) {
     let mut hasher = blake3::Hasher::new();
     let end = loop {
-        match soon("something comes", fetch.next()).await {
+        match soon("the next chunk arrives", fetch.next()).await {
             Some(Ok(chunk)) => drop(hasher.update(&chunk)),
             Some(Err(error)) => break Err(error),
             None => break Ok(()),
         }
     };
-    assert!(fetch.next().await.is_none(), "an end is an end");
+    assert!(fetch.next().await.is_none(), "a finished fetch should yield nothing more");
     (hasher.count(), hasher.finalize(), end)
 }
 
-/// Reads so many bytes at least, and no further.
+/// Reads from a fetch until at least `bytes` bytes have arrived.
 async fn read_some(fetch: &mut Fetch, bytes: u64) {
     let mut count = 0;
     while count < bytes {
-        count += soon("something comes", fetch.next()).await.unwrap().unwrap().len() as u64;
+        count += soon("the next chunk arrives", fetch.next()).await.unwrap().unwrap().len() as u64;
     }
 }
 
@@ -46,7 +46,7 @@ fn hash(length: u64) -> blake3::Hash {
     blake3::hash(&content(0, usize::try_from(length).unwrap()))
 }
 
-/// What the task says of its transfer.
+/// Waits for the task's first event, which reports the outcome of its transfer.
 async fn said(cluster: &Cluster, task: &TaskHandle<Probe>) -> Said {
     cluster.record.wait_events(task.id(), 1).await;
     cluster.record.events(task.id()).remove(0)
@@ -61,7 +61,7 @@ async fn what_is_asked_for_comes_whole_through_any_control_node() {
             assert_eq!(read(&mut fetch).await, (length, hash(length), Ok(())), "{control}");
             let receipt = fetch.receipt().unwrap();
             assert_eq!((receipt.bytes, receipt.blake3), (length, *hash(length).as_bytes()));
-            // The task learns that it has arrived.
+            // The task gets a receipt too.
             shared().record.wait_events(task.id(), number).await;
             let expected = Said::Received { bytes: length, blake3: *hash(length).as_bytes() };
             assert_eq!(shared().record.events(task.id()).last(), Some(&expected), "{control}");
@@ -76,21 +76,22 @@ async fn a_reader_that_is_slow_slows_the_task_and_nothing_else() {
         let task = listen(shared(), &control, WORKER).await;
         let length = 64 * MEGABYTE;
         let mut fetch = fetch(&task, &Wanted::Whole(length)).await;
-        // The task gives until everything on the way is full, and then it waits.
+        // The task sends until all buffers are full, and then blocks.
         let mut before = 0;
-        let given = first("the task waits", async || {
+        let given = first("the task stops sending", async || {
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;
             let given = task.command(Knob::Given).await.unwrap();
             (std::mem::replace(&mut before, given) == given && given > 0).then_some(given)
         })
         .await;
-        assert!(given <= ON_THE_WAY_MAX, "{control}: {given} bytes wait for a reader that does not read");
-        // Meanwhile others are served, over the same links.
+        assert!(given <= ON_THE_WAY_MAX, "{control}: {given} bytes are buffered for an idle reader");
+        // Other calls on the same links still succeed.
         for _ in 0..50 {
             let number = shared().ledger.number();
             let ask = Ask::Echo(number, "here".into());
             let worker = shared().through(&control, WORKER);
-            let Answer { text, .. } = soon("an answer comes", worker.request::<Probe>(ask)).await.unwrap();
+            let Answer { text, .. } =
+                soon("the response arrives", worker.request::<Probe>(ask)).await.unwrap();
             assert_eq!(text, "here");
         }
         let given = task.command(Knob::Given).await.unwrap();
@@ -124,15 +125,15 @@ async fn a_task_that_fails_lets_go_or_ends_ends_it_for_the_reader() {
         let (bytes, _, end) = read(&mut dropped).await;
         assert_eq!((bytes, end), (2 << 20, Err(TransferError::Abandoned)));
 
-        // The task ends in the middle of one.
+        // The task ends during a transfer.
         let mut stuck = fetch(&task, &Wanted::Stuck(MEGABYTE)).await;
         read_some(&mut stuck, MEGABYTE).await;
         assert_eq!(task.command(Knob::Finish).await, Ok(0));
         let (_, _, end) = read(&mut stuck).await;
         assert_eq!(end, Err(TransferError::Abandoned), "{control}");
 
-        // There is nobody any more who could be asked.
-        let late = soon("that is refused", task.fetch(Wanted::Whole(1).note())).await.err();
+        // A fetch from a task that has ended is refused.
+        let late = soon("the fetch is refused", task.fetch(Wanted::Whole(1).note())).await.err();
         let refused = matches!(late, Some(TransferError::Refused(Reason::TaskEnded | Reason::NoSuchTask)));
         assert!(refused, "{late:?}");
         let long = task.fetch(vec![0; 513]).await.err();
@@ -153,14 +154,14 @@ async fn many_go_side_by_side() {
                 assert_eq!(read(&mut fetch).await, (length, hash(length), Ok(())));
             }
         });
-        soon("all come", join_all(reads)).await;
+        soon("all fetches complete", join_all(reads)).await;
         assert_eq!(task.command(Knob::Finish).await, Ok(0));
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_link_that_is_lost_ends_it_for_both() {
-    // Whether the control node that is lost is the one that reads, or the one in between.
+    // Lose either the control node that reads, or the owner that forwards the data.
     for lost in ["reader", "owner"] {
         let names = [format!("lost-{lost}-c1"), format!("lost-{lost}-c2"), format!("lost-{lost}-c3")];
         let worker = format!("lost-{lost}-w");
@@ -173,7 +174,9 @@ async fn a_link_that_is_lost_ends_it_for_both() {
         drop(cluster.take_control(gone));
         let (_, _, end) = read(&mut fetch).await;
         assert_eq!(end, Err(TransferError::LinkLost), "{lost}");
-        let Said::Broken(why) = said(&cluster, &task).await else { panic!("the task has sent all of it") };
+        let Said::Broken(why) = said(&cluster, &task).await else {
+            panic!("the task should report a broken transfer")
+        };
         assert!(
             [TransferError::LinkLost, TransferError::Abandoned].map(|error| error.to_string()).contains(&why)
         );
@@ -191,20 +194,24 @@ async fn a_worker_that_changes_hands_goes_on_giving() {
         let task = listen(&cluster, control, "moved-w").await;
         let length = 32 * MEGABYTE;
         let mut under_way = fetch(&task, &Wanted::Whole(length)).await;
-        let head = soon("something comes", under_way.next()).await.unwrap().unwrap();
+        let head = soon("the first chunk arrives", under_way.next()).await.unwrap().unwrap();
         if *control == other {
             let drain = cluster.control(&owner).drain(DrainOptions::default()).await;
-            let done = soon("the owner gives it away", drain.finished()).await;
+            let done = soon("the owner hands over the worker", drain.finished()).await;
             assert_eq!((done.left, done.released), (0, 0), "{done:?}");
         }
         assert_eq!(cluster.worker("moved-w").owner().map(|node| node.to_string()), Some(other.clone()));
         let mut hasher = blake3::Hasher::new();
         hasher.update(&head);
-        while let Some(chunk) = soon("something comes", under_way.next()).await {
+        while let Some(chunk) = soon("the next chunk arrives", under_way.next()).await {
             hasher.update(&chunk.unwrap());
         }
-        assert_eq!((hasher.count(), hasher.finalize()), (length, hash(length)), "over the former link");
-        // The next one goes over the new link.
+        assert_eq!(
+            (hasher.count(), hasher.finalize()),
+            (length, hash(length)),
+            "the fetch should complete over the old link"
+        );
+        // The next fetch uses the new link.
         let mut next = fetch(&task, &Wanted::Whole(MEGABYTE)).await;
         assert_eq!(read(&mut next).await, (MEGABYTE, hash(MEGABYTE), Ok(())));
         assert_eq!(task.command(Knob::Finish).await, Ok(0));

@@ -1,4 +1,5 @@
-//! Many bad joins from one address: members go on, and other addresses get in.
+//! A flood of invalid connection attempts from one address neither disturbs members nor blocks joins from
+//! other addresses.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -11,17 +12,18 @@ use tests::{CLUSTER_NAME, Cluster, OWN_ADDRESS, soon};
 use tokio::net::UdpSocket;
 use tokio::time::{MissedTickBehavior, interval};
 
-/// How many different dials there are. Each is sent again and again.
+/// The number of distinct connection attempts. Each is replayed many times.
 const DIALS: usize = 1_000;
 
-/// Ten thousand a second: so many at a time.
+/// The number of packets per `BURST_INTERVAL`, for a rate of 10,000 per second.
 const BURST: usize = 100;
 const BURST_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How many come in all.
+/// The total number of packets in the flood.
 const JOINS: usize = 20_000;
 
-/// The first packet of each dial of a node with another secret. Nothing answers, so that there is no second one.
+/// Captures the first packet of each of `DIALS` connection attempts by a node with the wrong secret. The
+/// capturing socket never replies, so no handshake continues.
 async fn first_packets() -> Vec<Vec<u8>> {
     let here: SocketAddr = "127.0.0.1:0".parse().unwrap();
     let nowhere = UdpSocket::bind(here).await.unwrap();
@@ -34,10 +36,10 @@ async fn first_packets() -> Vec<Vec<u8>> {
     let (address, mut packets, mut buffer) = (nowhere.local_addr().unwrap(), BTreeMap::new(), [0; 2_048]);
     while packets.len() < DIALS {
         tokio::select! {
-            dialled = endpoint.dial(address) => panic!("nothing listens there: {dialled:?}"),
+            dialled = endpoint.dial(address) => panic!("the dial should not complete: {dialled:?}"),
             received = nowhere.recv(&mut buffer) => {
                 let packet = buffer[..received.unwrap()].to_vec();
-                // By the connection's id, which follows its length (RFC 9000, section 17.2).
+                // Key the packets by connection ID, which follows its length byte (RFC 9000, section 17.2).
                 packets.insert(packet[6..6 + usize::from(packet[5])].to_vec(), packet);
             }
         }
@@ -66,7 +68,7 @@ async fn ten_thousand_bad_joins_a_second_from_one_address_disturb_no_member_and_
     cluster.adopt_worker(newcomer);
     let mut calls = 0;
     while !flood.is_finished() {
-        soon("a member answers", member.info()).await.unwrap();
+        soon("the existing worker responds", member.info()).await.unwrap();
         calls += 1;
     }
     flood.await.unwrap();

@@ -1,4 +1,4 @@
-//! Names that have better ones beside them: what was written with them compiles, and does what it did.
+//! Code that uses deprecated names still compiles and behaves the same.
 
 #![allow(deprecated)]
 
@@ -11,7 +11,7 @@ use phalanx_metadata::Event::Everything;
 use phalanx_supervision::Event::JobRemoved;
 use tests::{Cluster, soon};
 
-/// The types are the same, variants can be imported, and fields be written.
+/// The aliases name the same types, their variants can be imported, and they work in struct literals.
 #[test]
 fn types_have_both_names() {
     let of_members: fn(phalanx_membership::Event) -> MemberEvent = |event| event;
@@ -27,7 +27,8 @@ fn types_have_both_names() {
     assert!(phalanx_jobs::Jobs::default().names().is_empty());
 }
 
-/// Programs import all names of the facade and of a driver: of those that the facade has got since, none is the driver's.
+/// Applications glob-import both the facade and a driver, so names added to the facade must not collide with
+/// the driver's.
 #[cfg(target_os = "linux")]
 mod by_glob {
     use phalanx::*;
@@ -45,11 +46,11 @@ async fn a_worker_is_stopped_and_ready_by_both_names() {
     let cluster = Cluster::start(&["former-c"], &["former-w"]).await;
     let (worker, handle) = (cluster.worker("former-w"), cluster.through("former-c", "former-w"));
     worker.stop(Duration::ZERO).await;
-    soon("the worker has no tasks", worker.wait_for(NodeStatus::Stopped)).await;
+    soon("the worker is stopped", worker.wait_for(NodeStatus::Stopped)).await;
     worker.ready().await;
     assert_eq!(handle.status().await, Ok(NodeStatus::Ready));
     handle.stop(Duration::ZERO).await.unwrap();
-    soon("the worker has no tasks", worker.wait_for(NodeStatus::Stopped)).await;
+    soon("the worker is stopped", worker.wait_for(NodeStatus::Stopped)).await;
     assert_eq!(handle.ready().await, Ok(NodeStatus::Ready));
     cluster.shutdown().await;
 }

@@ -1,4 +1,5 @@
-//! Any control node serves any call: where it does not host the worker's proxy, it asks the one that does.
+//! Any control node can make any call. If it does not host the worker, it forwards the call to the control
+//! node that does.
 
 use futures_util::future::join_all;
 use phalanx::{CallError, Control, NodeId, Reason, Worker};
@@ -6,7 +7,7 @@ use tests::{Answer, Ask, Probe, shared, soon};
 
 fn names() -> (Vec<NodeId>, Vec<NodeId>) {
     let controls: Vec<NodeId> = shared().controls().map(Control::id).cloned().collect();
-    // Control nodes work too, under their own names.
+    // Each control node is also a worker, under the same name.
     let workers = shared().workers().map(Worker::id).cloned().chain(controls.clone()).collect();
     (controls, workers)
 }
@@ -32,7 +33,8 @@ async fn any_control_node_asks_any_worker() {
 #[tokio::test(flavor = "multi_thread")]
 async fn many_calls_at_once_each_get_their_own_answer() {
     let (controls, workers) = names();
-    // A linear congruential generator (Knuth, MMIX): any spread will do, and this one needs no seed from outside.
+    // A linear congruential generator (Knuth, MMIX). Any distribution will do, and this needs no external
+    // seed.
     let mut random = 20_260_101_u64;
     let mut draw = |below: usize| {
         random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);

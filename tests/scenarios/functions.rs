@@ -1,4 +1,4 @@
-//! Named functions of a worker's program, called over the network.
+//! Remote calls to named functions that a worker's application registers.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,7 +21,7 @@ enum Trouble {
 }
 
 mod elsewhere {
-    /// Another type of the same name.
+    /// A different type that is also named `Order`.
     #[derive(Debug, serde::Serialize, serde::Deserialize)]
     pub(super) struct Order {
         pub(super) item: u8,
@@ -61,8 +61,8 @@ async fn functions_are_called_by_name_with_their_types() {
         assert_eq!(none, Err(FunctionError::NoSuchFunction));
         let wrong = client.call::<_, String, Trouble>("sell", "lamp").await.unwrap_err();
         assert!(matches!(&wrong, FunctionError::OtherSignature { theirs, .. } if theirs.argument == "Order"));
-        assert!(wrong.to_string().contains("(Order) -> Result<String, Trouble>"), "{wrong}");
-        // A type of the same name and another shape is found by its encoding.
+        assert!(wrong.to_string().contains("(Order) -> Result<String, SaleError>"), "{wrong}");
+        // A type with the same name but different fields fails to decode.
         let wrong = client.call::<_, String, Trouble>("sell", &elsewhere::Order { item: 200 }).await;
         assert_eq!(wrong, Err(FunctionError::Argument));
 
@@ -92,16 +92,16 @@ async fn functions_run_in_the_background_as_tasks() {
     let [one, other] =
         cluster.both_ways("fnt-w").map(|control| FunctionsClient::new(cluster.through(&control, "fnt-w")));
     let task = one.start::<_, u64, ()>("count", &5_u64).await.unwrap();
-    assert_eq!(soon("it ends", task.output()).await, Ok(5));
-    assert_eq!(soon("its result is kept", task.clone().output()).await, Ok(5));
-    assert_eq!(ran.load(Ordering::Relaxed), 5, "it ran once");
+    assert_eq!(soon("the task ends", task.output()).await, Ok(5));
+    assert_eq!(soon("the result is still available", task.clone().output()).await, Ok(5));
+    assert_eq!(ran.load(Ordering::Relaxed), 5, "the function should run once");
     let task = other.start::<_, (), ()>("trip", "up").await.unwrap();
-    assert_eq!(soon("it ends", task.output()).await, Err(FunctionError::Panicked("up".into())));
+    assert_eq!(soon("the task ends", task.output()).await, Err(FunctionError::Panicked("up".into())));
     let task = other.start::<_, u64, ()>("trip", "up").await.unwrap();
-    let end = soon("it ends", task.output()).await;
+    let end = soon("the task ends", task.output()).await;
     assert!(matches!(end, Err(FunctionError::OtherSignature { .. })), "{end:?}");
     let task = other.start::<_, (), ()>("hang", &()).await.unwrap();
     task.stop(Duration::from_millis(50)).await.unwrap();
-    assert_eq!(soon("it is ended", task.output()).await, Err(FunctionError::Stopped));
+    assert_eq!(soon("the task is stopped", task.output()).await, Err(FunctionError::Stopped));
     cluster.shutdown().await;
 }

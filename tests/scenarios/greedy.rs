@@ -1,5 +1,5 @@
-//! A worker that wants its control node to keep more than one may, or speaks as a control node does: it loses its own link, and no other
-//! node notices.
+//! A worker that exceeds its flow-control window or impersonates a control node loses its link. Other nodes
+//! are unaffected.
 
 use std::future::pending;
 use std::sync::{Arc, LazyLock, Mutex};
@@ -24,7 +24,7 @@ static CAPS: LazyLock<FrameCaps> = LazyLock::new(|| {
     FRAME_RULES.iter().fold(FrameCaps::new(), |caps, rule| cap(caps, rule.kind as u8, rule.bytes_max))
 });
 
-/// A class whose tasks say much.
+/// A job class whose tasks emit large events.
 struct Loud;
 
 impl JobClass for Loud {
@@ -40,7 +40,7 @@ impl JobClass for Loud {
     type Error = Nothing;
 }
 
-/// Begins with each event, and never comes to its end.
+/// An event handler that never returns.
 struct Stuck;
 
 impl EventHandler<Loud> for Stuck {
@@ -51,7 +51,7 @@ impl EventHandler<Loud> for Stuck {
     }
 }
 
-/// A node that speaks as a worker does, and keeps to no window.
+/// A hand-written worker that speaks the wire protocol but ignores flow control.
 struct Greedy {
     _endpoint: Endpoint,
     link: Link,
@@ -76,7 +76,7 @@ impl Greedy {
         Self { _endpoint: endpoint, link }
     }
 
-    /// The stream that the control node opens next, which is of this lane.
+    /// Accepts the next stream from the control node, and asserts that it is on `lane`.
     async fn lane(&self, lane: Lane) -> (FrameSender, FrameReceiver) {
         let (opened, sender, mut receiver) = self.link.accept().await.unwrap();
         assert_eq!((opened, hear(&mut receiver).await), (lane, Kind::Opening as u8));
@@ -85,7 +85,8 @@ impl Greedy {
 }
 
 impl Greedy {
-    /// Lets the control node host it, with these tasks of [`Loud`]. Returns the lane for their events.
+    /// Accepts the control node's attach request and claims to run `tasks` of class [`Loud`]. Returns the
+    /// sender of the event lane.
     async fn attach(&self, fence: Fence, tasks: &[TaskId]) -> FrameSender {
         let (mut say, mut heard) = self.lane(Lane::Control).await;
         assert_eq!(hear(&mut heard).await, Kind::Attach as u8);
@@ -120,7 +121,7 @@ fn frame(message: impl Into<Message>) -> (u8, Bytes) {
     (kind, body)
 }
 
-/// So many tasks have an event at one time, each as large as one may be.
+/// The number of tasks that each emit one event of nearly the maximum size at the same time.
 const EVENTS: u64 = 200;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -145,8 +146,8 @@ async fn a_worker_that_keeps_to_no_window_loses_its_link_and_no_other_one_does()
         }
         sent += 1;
     }
-    soon("the control node ends the link", greedy.link.closed()).await;
-    assert!(sent < 60, "{sent} megabytes were taken of a worker that may have nine under way");
+    soon("the control node closes the link", greedy.link.closed()).await;
+    assert!(sent < 60, "{sent} megabytes were accepted from a worker whose window is nine");
     let line = Logs::get().with(&["breaks the protocol", "greedy"]).pop().unwrap();
     assert!(line.contains("more than its window"), "{line}");
     let answer = cluster.through("greedy-c", "honest").request::<Probe>(Ask::Echo(1, "here".into())).await;
@@ -154,7 +155,7 @@ async fn a_worker_that_keeps_to_no_window_loses_its_link_and_no_other_one_does()
     cluster.shutdown().await;
 }
 
-/// Notes who has said something.
+/// An event handler that records which worker each event came from.
 #[derive(Clone, Default)]
 struct Heard(Arc<Mutex<Vec<NodeId>>>);
 
@@ -166,7 +167,7 @@ impl EventHandler<Loud> for Heard {
     }
 }
 
-/// A worker says that a task is its own which runs at another one, and reports for it.
+/// A worker claims a task that runs on another worker, and sends an event for it.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_a_worker_reports_counts_for_itself_only() {
     let (mut cluster, heard) = (Cluster::start(&[], &[]).await, Heard::default());
@@ -181,10 +182,10 @@ async fn what_a_worker_reports_counts_for_itself_only() {
     let body = EventBody::Emitted(postcard::to_stdvec(&b"lie".to_vec()).unwrap().into());
     let (kind, body) = frame(EventEntry { fence: Fence(1), task: task.id().clone(), sequence: 1, body });
     tell.send(kind, body).await.unwrap();
-    until("it is heard", async || !heard.0.lock().unwrap().is_empty()).await;
+    until("the event is handled", async || !heard.0.lock().unwrap().is_empty()).await;
     assert_eq!(heard.0.lock().unwrap().as_slice(), ["liar".parse().unwrap()]);
     let tasks = cluster.through("liar-c", "honest").tasks().await.unwrap();
-    assert!(tasks.iter().any(|info| info.task == *task.id()), "it runs on where it runs: {tasks:?}");
+    assert!(tasks.iter().any(|info| info.task == *task.id()), "the real task should keep running: {tasks:?}");
     cluster.shutdown().await;
 }
 
@@ -203,9 +204,9 @@ async fn a_worker_that_opens_a_stream_of_control_nodes_loses_its_link() {
         let forger = Greedy::dial(&cluster, "forger").await;
         let (mut say, _heard) = forger.link.open(lane).await.unwrap();
         let Frame { kind, body } = opening.to_frame();
-        // The lane alone may give it away, before this frame is sent.
+        // The lane alone may be a violation, so the link may close before this frame is sent.
         let _ = say.send(kind, body).await;
-        let lost = soon(&format!("{opening:?} ends the link"), forger.link.closed()).await;
+        let lost = soon(&format!("{opening:?} closes the link"), forger.link.closed()).await;
         assert_eq!(lost, LinkLost::ClosedByPeer(CloseReason::Violation), "{opening:?}");
     }
     let answer = cluster.through("forged-c", "honest").request::<Probe>(Ask::Echo(1, "here".into())).await;

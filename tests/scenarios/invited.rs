@@ -1,4 +1,4 @@
-//! A worker that was invited by name has a passport for as long as it comes now and then.
+//! An invited worker keeps a valid certificate as long as it connects occasionally.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,7 +12,7 @@ use tests::until;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The time of day, and how far the tests have gone on.
+/// The system clock plus an offset in milliseconds that the test advances.
 #[derive(Default)]
 struct Clock(AtomicU64);
 
@@ -51,15 +51,17 @@ async fn an_invited_worker_has_a_new_passport_each_week_and_comes_back_after_mon
         let store: Arc<dyn Store> = store.clone();
         let builder = Worker::invited(&invitation).environment(Environment { store, ..environment() });
         let worker = builder.listen("127.0.0.1:0").start().await.unwrap();
-        until("it is hosted", async || worker.owner().is_some()).await;
-        until("it has the next passport", async || kept().is_some_and(|now| Some(&now) != last.as_ref()))
-            .await;
+        until("the worker is hosted", async || worker.owner().is_some()).await;
+        until("the worker has a new certificate", async || {
+            kept().is_some_and(|now| Some(&now) != last.as_ref())
+        })
+        .await;
         let present = kept().unwrap();
         assert_eq!((&present.name, present.kind), (&name, PassportKind::Passport));
         assert!(
             last.is_none_or(|last| last.key == present.key && last.until_unix_ms < present.until_unix_ms)
         );
-        until("all control nodes know it", async || {
+        until("the control node lists the new certificate", async || {
             let listed = control.passports().list();
             listed.iter().any(|status| status.passport.as_ref() == Some(&present))
         })

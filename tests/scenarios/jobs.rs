@@ -1,4 +1,4 @@
-//! Jobs: tasks that are kept at the number that was asked for, whatever is lost.
+//! A job keeps the requested number of tasks running despite node failures.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,7 +16,8 @@ fn name() -> JobName {
     JOB.parse().unwrap()
 }
 
-/// A job on the workers proper, and not on the control nodes, that is replaced soon.
+/// Returns a job spec with short restart and replacement delays that runs only on the workers, not on the
+/// control nodes.
 fn spec(count: Count, work: &Work) -> JobSpec {
     let requirements = Requirements { selector: "crew".parse().unwrap(), ..Requirements::default() };
     let restart = RestartPolicy { pause_initial: Duration::from_millis(50), ..RestartPolicy::default() };
@@ -41,7 +42,8 @@ async fn add(cluster: &mut Cluster, worker: &str) {
     cluster.adopt_worker(builder.start().await.unwrap());
 }
 
-/// The tasks of the job that really run, by the instance that they are, with attempt and worker.
+/// Returns the job's running tasks as reported by the workers: for each instance, the attempt number and
+/// worker of each task.
 async fn tasks(control: &Control) -> BTreeMap<String, Vec<(u64, String)>> {
     let mut found: BTreeMap<String, Vec<(u64, String)>> = BTreeMap::new();
     for (worker, task) in control.tasks().await.tasks {
@@ -53,9 +55,9 @@ async fn tasks(control: &Control) -> BTreeMap<String, Vec<(u64, String)>> {
     found
 }
 
-/// Waits until every instance runs once, so many in all, and every control node says so.
+/// Waits until every control node reports `count` instances, each with exactly one running task.
 async fn settled(cluster: &Cluster, count: usize) {
-    until(&format!("{count} instances run"), async || {
+    until(&format!("{count} instances are running"), async || {
         for control in cluster.controls() {
             let tasks = tasks(control).await;
             let job = control.jobs().job(&name()).await;
@@ -78,14 +80,14 @@ async fn a_job_is_scaled_stopped_started_and_removed_from_any_control_node() {
     assert_eq!((applied.version, applied.task_version), (1, 1));
     settled(&cluster, 3).await;
 
-    until("the other one knows it", async || other.job(&name()).await.is_some()).await;
+    until("the other control node knows the job", async || other.job(&name()).await.is_some()).await;
     other.change(&name(), |spec| spec.count = Count::Exactly(5)).await.unwrap();
     settled(&cluster, 5).await;
     one.change(&name(), |spec| spec.count = Count::Exactly(1)).await.unwrap();
     settled(&cluster, 1).await;
     let left = tasks(cluster.control("jobs-c1")).await;
-    assert_eq!(left.keys().collect::<Vec<_>>(), ["#0"], "the greatest go first");
-    assert_eq!(left["#0"][0].0, 1, "who stays is left alone");
+    assert_eq!(left.keys().collect::<Vec<_>>(), ["#0"], "the highest-numbered instances should stop first");
+    assert_eq!(left["#0"][0].0, 1, "the remaining instance should not restart");
 
     one.change(&name(), |spec| spec.stopped = true).await.unwrap();
     settled(&cluster, 0).await;
@@ -95,7 +97,10 @@ async fn a_job_is_scaled_stopped_started_and_removed_from_any_control_node() {
     other.remove(&name()).await.unwrap();
     let again = other.apply(spec(Count::Exactly(1), &Work::Listen)).await;
     assert_eq!(again, Err(JobChangeError::BeingRemoved(name())));
-    until("it is forgotten", async || one.list().await.is_empty() && other.list().await.is_empty()).await;
+    until("the job is removed from both control nodes", async || {
+        one.list().await.is_empty() && other.list().await.is_empty()
+    })
+    .await;
     assert!(tasks(cluster.control("jobs-c1")).await.is_empty());
     assert_eq!(other.remove(&name()).await, Err(JobChangeError::NotFound(name())));
     cluster.shutdown().await;
@@ -105,10 +110,10 @@ async fn a_job_is_scaled_stopped_started_and_removed_from_any_control_node() {
 async fn what_ends_is_started_again_and_gives_up_in_the_end() {
     let cluster = cluster(&["fail-c1"], &["fail-w1"]).await;
     let jobs = cluster.control("fail-c1").jobs();
-    let mut failing = spec(Count::Exactly(1), &Work::Panic("the job trips".into()));
+    let mut failing = spec(Count::Exactly(1), &Work::Panic("injected job panic".into()));
     failing.restart.restarts_max = Some(2);
     jobs.apply(failing).await.unwrap();
-    until("it has failed for good", async || {
+    until("the instance has failed permanently", async || {
         let Some(job) = jobs.job(&name()).await else { return false };
         job.instances.iter().any(|one| one.state == InstanceState::Failed && one.attempt.0 == 3)
     })
@@ -116,7 +121,7 @@ async fn what_ends_is_started_again_and_gives_up_in_the_end() {
     let job = jobs.job(&name()).await.unwrap();
     let reasons: Vec<&str> = job.instances[0].ended.iter().map(|end| end.reason.as_str()).collect();
     assert!(
-        reasons.len() == 3 && reasons.iter().all(|reason| reason.contains("the job trips")),
+        reasons.len() == 3 && reasons.iter().all(|reason| reason.contains("injected job panic")),
         "{reasons:?}"
     );
     jobs.apply(spec(Count::Exactly(1), &Work::Listen)).await.unwrap();
@@ -131,7 +136,8 @@ async fn a_lost_worker_and_a_lost_control_node_cost_a_job_nothing() {
     cluster.control("crash-c1").jobs().apply(spec(Count::Exactly(3), &Work::Listen)).await.unwrap();
     settled(&cluster, 3).await;
 
-    // Whichever supervises it: each is taken out once but the last, and a worker with it.
+    // The job supervisor is not known, so remove every control node but the last, each together with a
+    // worker.
     for (control, worker) in [("crash-c1", "crash-w1"), ("crash-c2", "crash-w2")] {
         let before = tasks(cluster.control("crash-c3")).await;
         drop(cluster.take_worker(worker));
@@ -147,14 +153,14 @@ async fn a_lost_worker_and_a_lost_control_node_cost_a_job_nothing() {
         }
         let gone = cluster.take_control(control);
         if control == "crash-c1" {
-            // A crash: it is not forgotten, and never answers again.
+            // Simulate a crash: the node stays in the roster but never responds again.
             drop(gone);
         } else {
             gone.shutdown().await;
         }
         add(&mut cluster, worker).await;
         settled(&cluster, 3).await;
-        assert_eq!(tasks(cluster.control("crash-c3")).await, after, "its tasks go on");
+        assert_eq!(tasks(cluster.control("crash-c3")).await, after, "the job's tasks should keep running");
     }
     cluster.shutdown().await;
 }
@@ -172,7 +178,7 @@ async fn a_new_version_is_rolled_out_one_by_one_and_one_on_each_node_follows_the
 
     jobs.apply(spec(Count::PerNode, &Work::Tick(1_000))).await.unwrap();
     let mut fewest = 3;
-    until("all are of the new version", async || {
+    until("all instances run the new version", async || {
         fewest = fewest.min(tasks(cluster.control("roll-c1")).await.len());
         let job = jobs.job(&name()).await.unwrap();
         job.instances
@@ -182,11 +188,11 @@ async fn a_new_version_is_rolled_out_one_by_one_and_one_on_each_node_follows_the
             == 3
     })
     .await;
-    assert!(fewest >= 2, "one at a time: {fewest} ran at the worst moment");
+    assert!(fewest >= 2, "only one instance should be down at a time, but only {fewest} were running");
     cluster.shutdown().await;
 }
 
-/// Reads what has happened to the tasks of the job: none may end before the next attempt at its instance runs.
+/// Checks the job's events: no task may end before the next attempt of its instance is running.
 fn check_no_gap(events: &mut ClusterEvents) {
     let mut running: BTreeMap<String, BTreeSet<u64>> = BTreeMap::new();
     while let Some(event) = events.next().now_or_never() {
@@ -196,7 +202,7 @@ fn check_no_gap(events: &mut ClusterEvents) {
             attempts.insert(tag.attempt.0);
         } else if to.is_terminal() {
             attempts.remove(&tag.attempt.0);
-            assert!(!attempts.is_empty(), "{tag} has ended, and nothing runs in its place");
+            assert!(!attempts.is_empty(), "{tag} ended before its replacement was running");
         }
     }
     assert!(!running.is_empty());
@@ -213,13 +219,16 @@ async fn workers_that_are_drained_in_turn_cost_a_job_no_moment() {
     for name in workers {
         let worker = control.worker(NodeId::new(name).unwrap());
         worker.drain().await.unwrap();
-        until("it is empty", async || worker.tasks().await.is_ok_and(|tasks| tasks.is_empty())).await;
+        until("the drained worker has no tasks", async || {
+            worker.tasks().await.is_ok_and(|tasks| tasks.is_empty())
+        })
+        .await;
         settled(&cluster, 4).await;
-        // It goes, and is back.
+        // Stop the worker and bring it back.
         worker.stop_tasks(Duration::ZERO).await.unwrap();
         worker.take_tasks().await.unwrap();
         assert_eq!(worker.labels().await.unwrap(), "crew".parse().unwrap());
-        until("it is ready", async || {
+        until("the worker is ready", async || {
             control
                 .nodes()
                 .await
@@ -233,7 +242,7 @@ async fn workers_that_are_drained_in_turn_cost_a_job_no_moment() {
     cluster.shutdown().await;
 }
 
-/// A cluster that was stopped as a whole remembers its jobs by the store of any of its nodes.
+/// After all nodes have stopped, the store of any control node is enough to restore the jobs.
 #[tokio::test(flavor = "multi_thread")]
 async fn jobs_outlive_a_stop_of_the_whole_cluster() {
     use phalanx::{Environment, FileStore};
@@ -251,16 +260,17 @@ async fn jobs_outlive_a_stop_of_the_whole_cluster() {
     control.jobs().apply(anywhere).await.unwrap();
     let runs =
         async |control: &Control| control.jobs().job(&name()).await.is_some_and(|job| job.running() == 2);
-    until("it runs", async || runs(&control).await).await;
+    until("the job is running", async || runs(&control).await).await;
     let tasks_before = tasks(&control).await;
     control.shutdown().await;
     drop(control);
 
     let control = start().await;
-    until("it runs again", async || runs(&control).await && tasks(&control).await.len() == 2).await;
+    until("the job is running again", async || runs(&control).await && tasks(&control).await.len() == 2)
+        .await;
     let tasks_after = tasks(&control).await;
     for (instance, at) in tasks_after {
-        assert!(at[0].0 > tasks_before[&instance][0].0, "an attempt is never used twice");
+        assert!(at[0].0 > tasks_before[&instance][0].0, "attempt numbers should not be reused");
     }
     control.shutdown().await;
 }

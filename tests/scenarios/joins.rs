@@ -1,4 +1,5 @@
-//! A control node that joins takes its share of the workers, and one that leaves gives its share back; the work goes on.
+//! A joining control node takes over its share of the workers, and a leaving one hands its share over. Calls
+//! and events continue meanwhile.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -8,8 +9,8 @@ use phalanx::{CallError, ClusterEvent, Control, NodeId, NodeStatus, Reason, Task
 use tests::{Ask, Cluster, Knob, Probe, Said, Seen, What, Work, soon, until};
 use tokio::task::JoinHandle;
 
-/// Asks all workers through one control node, again and again, until told to end. Returns how many calls were answered,
-/// and the reasons of those that were not executed.
+/// Spawns a task that calls all `workers` through `control` in a loop until `end` is set. It returns the
+/// number of successful calls, and the reasons for those that were not executed.
 fn ask_on(
     control: Control,
     workers: Vec<NodeId>,
@@ -28,7 +29,7 @@ fn ask_on(
                     }
                     Err(CallError::NotExecuted(reason)) => refused.push(reason),
                     Err(error) => {
-                        panic!("a call during a move may only succeed or not be executed: {error:?}")
+                        panic!("a call during a handover must either succeed or not be executed: {error:?}")
                     }
                 }
             }
@@ -37,7 +38,7 @@ fn ask_on(
     })
 }
 
-/// Checks that every number came once and in order, whichever control node has handled it.
+/// Asserts that every event was handled exactly once and in order, on whichever control node.
 fn assert_each_once(entries: &[Seen]) {
     for (seen, number) in entries.iter().zip(1..) {
         assert_eq!((seen.sequence, seen.before), (number, number - 1), "{seen:?}");
@@ -56,7 +57,7 @@ async fn tick_on_each(cluster: &Cluster, control: &str, workers: &[&str]) -> Vec
     tasks
 }
 
-/// Waits for some more events of each task, ends it, and checks all that came of it.
+/// Waits for five more events from each task, finishes the task, and checks all of its events.
 async fn finish_each(cluster: &Cluster, tasks: &[TaskHandle<Probe>]) {
     for task in tasks {
         let so_far = cluster.record.of(task.id()).len();
@@ -86,19 +87,19 @@ async fn a_control_node_that_joins_takes_its_share_and_no_event_is_lost_or_seen_
     cluster.formed().await;
     let moved: Vec<&str> =
         workers.into_iter().filter(|worker| cluster.ring_owner(worker) == "join-c3").collect();
-    assert!(!moved.is_empty(), "the names are chosen so that some workers move");
+    assert!(!moved.is_empty(), "the names should make some workers move");
     let at_the_new_one = |seen: &[Seen]| seen.iter().any(|seen| seen.control == "join-c3");
     for (task, worker) in tasks.iter().zip(workers).filter(|(_, worker)| moved.contains(worker)) {
         cluster
             .record
-            .wait_for(&format!("events of {worker} at the new owner"), task.id(), at_the_new_one)
+            .wait_for(&format!("events of {worker} arrive at the new owner"), task.id(), at_the_new_one)
             .await;
     }
     end.store(true, Ordering::Relaxed);
     for call in calls {
         let (answered, refused) = soon("the calls end", call).await.unwrap();
         assert!(answered > 0);
-        assert_eq!(refused, [], "no call fails because of a move");
+        assert_eq!(refused, [], "no call should fail because of a handover");
     }
     assert_eq!(cluster.ledger.begun_twice(), Vec::<u64>::new());
     finish_each(&cluster, &tasks).await;
@@ -114,11 +115,15 @@ async fn a_control_node_that_leaves_hands_everything_over_before_it_goes() {
     let tasks = tick_on_each(&cluster, &stayer, &workers).await;
     let left = cluster.take_control(&leaver);
     let mut heard = [left.subscribe(), cluster.control(&stayer).subscribe()];
-    soon("it leaves", left.shutdown()).await;
-    soon("it says so", left.stopped()).await;
+    soon("the control node shuts down", left.shutdown()).await;
+    soon("the control node reports that it has stopped", left.stopped()).await;
     drop(left);
     for worker in workers {
-        assert_eq!(cluster.worker(worker).owner().unwrap().as_str(), stayer, "{worker} has moved before");
+        assert_eq!(
+            cluster.worker(worker).owner().unwrap().as_str(),
+            stayer,
+            "{worker} should have moved already"
+        );
         cluster.through(&stayer, worker).request::<Probe>(Ask::Echo(0, "there".into())).await.unwrap();
     }
     for events in &mut heard {
@@ -128,7 +133,7 @@ async fn a_control_node_that_leaves_hands_everything_over_before_it_goes() {
         }
     }
     cluster.formed().await;
-    until("it is gone from the roster's active nodes", async || {
+    until("the roster has one active node", async || {
         cluster.control(&stayer).cluster().borrow().roster.active().count() == 1
     })
     .await;

@@ -1,4 +1,5 @@
-//! Small data at a worker, over the network: changed in one step, and gone with the process unless it has a folder.
+//! A worker's key-value store over the network. Updates are atomic, and the data outlives the worker only if
+//! the store has a directory.
 
 use futures_util::future::join_all;
 use phalanx::{CallError, Reason, SystemEntropy};
@@ -43,11 +44,11 @@ async fn small_data_lives_with_its_worker() {
     let refused = one.put("k", vec![0; 65]).await;
     assert_eq!(refused, Err(CallError::Failed(KvError::Value { bytes: 65, bytes_max: 64 })));
 
-    // Who has no store says so.
+    // A worker without a store refuses the call.
     let none = KvClient::new(cluster.through("kv-c1", "kv-none"));
     assert_eq!(none.get("a").await, Err(CallError::NotExecuted(Reason::NoSuchClass)));
 
-    // With its process all is gone, and a version of before fits nothing.
+    // A restart loses all data, and a version from before the restart never matches.
     let kept = one.put("kept", "1").await.unwrap();
     cluster.take_worker("kv-w").shutdown().await;
     add_worker(&mut cluster, "kv-w").await;
@@ -67,26 +68,34 @@ async fn small_data_lives_with_its_worker() {
 async fn small_data_in_a_folder_outlives_its_worker_and_a_full_disk() {
     let mut cluster = Cluster::start(&["kvf-c1"], &[]).await;
     let folder = tempfile::tempdir().unwrap();
-    // The worker before may still let go of it.
+    // The previous worker may still hold the directory's lock.
     let open = async || KvStore::open(folder.path(), LIMITS, &SystemEntropy::new()).ok();
-    add_worker_with(&mut cluster, "kvf-w", first("the folder is free", &open).await).await;
+    add_worker_with(&mut cluster, "kvf-w", first("the directory is unlocked", &open).await).await;
     let client = KvClient::new(cluster.through("kvf-c1", "kvf-w"));
     let before = client.put("mode", "day").await.unwrap();
-    // The next file lies on a device that is always full.
+    // Redirect the next write to a device that is always full.
     std::os::unix::fs::symlink("/dev/full", folder.path().join(".writing")).unwrap();
     let error = client.put("mode", "night").await.unwrap_err();
     assert!(matches!(KvDiskError::of(&error), Some(KvDiskError::Refused(_))), "{error}");
-    assert_eq!(client.get("mode").await.unwrap().unwrap().version, before, "nothing has changed");
+    assert_eq!(
+        client.get("mode").await.unwrap().unwrap().version,
+        before,
+        "the failed write should change nothing"
+    );
     assert_eq!(client.delete("none", Condition::Always).await, Ok(false));
 
     cluster.take_worker("kvf-w").shutdown().await;
-    add_worker_with(&mut cluster, "kvf-w", first("the folder is free again", &open).await).await;
+    add_worker_with(&mut cluster, "kvf-w", first("the directory is unlocked again", &open).await).await;
     let again = KvClient::new(cluster.through("kvf-c1", "kvf-w"));
     let present = again.get("mode").await.unwrap().unwrap();
     assert_eq!(&present.value[..], b"day");
     let former = again.put_if("mode", "night", Condition::Is(before)).await;
     let conflict = KvError::Conflict { present: Some(present.version) };
-    assert_eq!(former, Err(CallError::Failed(conflict)), "a version of before fits nothing");
+    assert_eq!(
+        former,
+        Err(CallError::Failed(conflict)),
+        "a version from before the restart should not match"
+    );
     cluster.shutdown().await;
 }
 
@@ -96,7 +105,7 @@ async fn of_many_who_count_at_once_none_is_lost_and_pages_name_each_key_once() {
     add_worker(&mut cluster, "kvs-w").await;
     let clients = cluster.both_ways("kvs-w").map(|control| KvClient::new(cluster.through(&control, "kvs-w")));
 
-    // Eight count to ten in one key, each by reading and comparing.
+    // Eight clients each increment the same key ten times with compare-and-swap.
     let counting = (0..8).map(|number| {
         let client = clients[number % 2].clone();
         async move {
@@ -116,12 +125,12 @@ async fn of_many_who_count_at_once_none_is_lost_and_pages_name_each_key_once() {
             }
         }
     });
-    soon("all have counted", join_all(counting)).await;
+    soon("all increments complete", join_all(counting)).await;
     assert_eq!(&clients[0].get("count").await.unwrap().unwrap().value[..], b"80");
 
     let keys: Vec<String> = (0..1_500).map(|at| format!("p/{at:04}")).collect();
     let puts = keys.iter().map(|key| clients[0].put(key, "v"));
-    for put in soon("all are set", join_all(puts)).await {
+    for put in soon("all keys are written", join_all(puts)).await {
         put.unwrap();
     }
     let first = clients[1].list("p/", None).await.unwrap();

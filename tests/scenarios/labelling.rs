@@ -1,4 +1,4 @@
-//! Labels that an operator gives to a worker stay, whatever starts anew and wherever the worker is hosted.
+//! Labels that an operator sets on a worker persist across restarts and changes of owner.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,10 +14,11 @@ fn id(name: &str) -> NodeId {
     name.parse().unwrap()
 }
 
-/// Waits until every control node lists the worker with these labels, and it says so itself.
+/// Waits until every control node lists the worker with the labels in `text`, and the worker itself reports
+/// them.
 async fn labelled(cluster: &Cluster, worker: &str, text: &str) {
     let (worker, labels) = (id(worker), labels(text));
-    until(&format!("{worker} is labelled {text:?}"), async || {
+    until(&format!("{worker} has the labels {text:?}"), async || {
         for control in cluster.controls() {
             let nodes = control.nodes().await.nodes;
             let is_listed = nodes.iter().any(|node| node.node == worker && node.labels == labels);
@@ -38,12 +39,12 @@ async fn add(cluster: &mut Cluster, worker: &str, text: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn labels_stay_over_boots_and_owners_until_they_are_cleared() {
     let mut cluster = Cluster::start(&["stay-c1", "stay-c2", "stay-c3"], &[]).await;
-    // It is labelled before it has ever been there.
+    // Set the labels before the worker has ever joined.
     let first = cluster.control("stay-c1").clone();
     first.set_labels(id("stay-w"), labels("core;rack=7")).await.unwrap();
     for control in cluster.controls() {
         let knows = async || control.labels_of(id("stay-w")).await == Some(labels("core;rack=7"));
-        until("every control node knows it", knows).await;
+        until("every control node has the labels", knows).await;
     }
     add(&mut cluster, "stay-w", "own").await;
     labelled(&cluster, "stay-w", "core;rack=7").await;
@@ -67,7 +68,8 @@ async fn labels_stay_over_boots_and_owners_until_they_are_cleared() {
     let left = cluster.bystander("stay-w");
     cluster.control(&left).clear_labels(id("stay-w")).await.unwrap();
     for control in cluster.controls() {
-        until("nothing is written", async || control.labels_of(id("stay-w")).await.is_none()).await;
+        until("the stored labels are cleared", async || control.labels_of(id("stay-w")).await.is_none())
+            .await;
     }
     labelled(&cluster, "stay-w", "core;rack=9").await;
     cluster.take_worker("stay-w").shutdown().await;
@@ -87,7 +89,8 @@ async fn of_many_labels_the_last_ones_are_what_the_worker_has() {
     }
     let written = async |control: &Control| control.labels_of(id("last-w")).await.unwrap();
     let [one, other] = ["last-c1", "last-c2"].map(|name| cluster.control(name));
-    until("both know the same", async || written(one).await == written(other).await).await;
+    until("both control nodes have the same labels", async || written(one).await == written(other).await)
+        .await;
     let last = written(one).await.to_string();
     assert!(last.ends_with("number=49"), "{last}");
     labelled(&cluster, "last-w", &last).await;
@@ -104,7 +107,7 @@ async fn a_forgotten_worker_is_labelled_no_more_and_a_connected_one_is_left_alon
     assert_eq!(control.forget(id("drop-w")).await, Forgotten::Connected, "elsewhere");
     assert_eq!(control.labels_of(id("drop-w")).await, Some(labels("core")));
     drop(cluster.take_worker("drop-w"));
-    until("its labels are forgotten", async || {
+    until("the worker's labels are forgotten", async || {
         control.forget(id("drop-w")).await;
         control.labels_of(id("drop-w")).await.is_none()
     })
@@ -113,7 +116,7 @@ async fn a_forgotten_worker_is_labelled_no_more_and_a_connected_one_is_left_alon
     cluster.shutdown().await;
 }
 
-/// A cluster that was stopped as a whole remembers them by the store of any of its nodes.
+/// After all nodes have stopped, the store of any control node is enough to restore the labels.
 #[tokio::test(flavor = "multi_thread")]
 async fn labels_outlive_a_stop_of_the_whole_cluster() {
     let folder = tempfile::tempdir().unwrap();
@@ -129,7 +132,7 @@ async fn labels_outlive_a_stop_of_the_whole_cluster() {
         if is_first {
             control.set_labels(control.id(), labels("core")).await.unwrap();
         }
-        until("the control node's own worker has them", async || {
+        until("the control node's own worker has the labels", async || {
             control.worker(control.id()).labels().await == Ok(labels("core"))
         })
         .await;
@@ -137,7 +140,7 @@ async fn labels_outlive_a_stop_of_the_whole_cluster() {
     }
 }
 
-/// A time of day that is set by hand.
+/// The system clock plus an offset in milliseconds that the test sets.
 struct HandSet(AtomicU64);
 
 impl WallClock for HandSet {
@@ -146,7 +149,8 @@ impl WallClock for HandSet {
     }
 }
 
-/// What is written at a control node whose clock is hours ahead for some seconds is known everywhere, and can be changed at once.
+/// A write on a control node whose clock is briefly hours ahead still replicates, and can be overwritten
+/// immediately.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_clock_that_is_hours_ahead_for_a_moment_holds_up_no_write() {
     let mut cluster = Cluster::start(&["noon-c1", "noon-c2"], &[]).await;
@@ -157,7 +161,7 @@ async fn a_clock_that_is_hours_ahead_for_a_moment_holds_up_no_write() {
     cluster.formed().await;
     let (off, other) = (cluster.control("noon-c3"), cluster.control("noon-c1"));
     let known_as = async |text: &str| {
-        until("both know it", async || {
+        until("both control nodes have the labels", async || {
             let known = [off.labels_of(id("noon-w")).await, other.labels_of(id("noon-w")).await];
             known.iter().flatten().filter(|known| **known == labels(text)).count() == 2
         })
@@ -167,7 +171,7 @@ async fn a_clock_that_is_hours_ahead_for_a_moment_holds_up_no_write() {
     let says = async |minutes: Option<i64>| {
         let mut knowledge = off.knowledge();
         let told = knowledge.wait_for(|it| it.clock_ahead_minutes == minutes);
-        soon("it says how its clock is", told).await.unwrap();
+        soon("the node reports its clock skew", told).await.unwrap();
     };
     says(Some(300)).await;
     for (control, text) in [(off, "ahead;number=1"), (other, "ahead;number=2"), (off, "ahead;number=3")] {

@@ -1,6 +1,6 @@
-//! What a cluster promises, on real sockets: each file is one promise from several sides.
+//! Tests of a cluster's guarantees on real sockets. Each file covers one guarantee.
 
-#![allow(clippy::unwrap_used, reason = "a scenario that cannot go on has failed")]
+#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 mod breakdown;
 mod by_hand;

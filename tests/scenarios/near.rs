@@ -1,4 +1,5 @@
-//! Tasks beside their data: a task of any class starts where its object is, and finds it as a file.
+//! Data locality: a task of any class can start on a worker that stores a given object, and read that object
+//! as a file.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,12 +12,12 @@ use phalanx::{
 use tests::{CLUSTER_NAME, Cluster, first, within};
 
 job_class! {
-    /// Says where it runs, and what it finds beside it.
+    /// A job class whose task returns its worker's name and the contents of its input object.
     struct Show = "show", version 1 { task: () => (String, Option<Vec<u8>>), error: AnyError }
 }
 
 job_class! {
-    /// The same for a job: it tells by its log, and stays.
+    /// A job class for long-running jobs. Its task logs its input object and runs until it is stopped.
     struct Stay = "stay", version 1 { task: () => (), error: AnyError }
 }
 
@@ -26,12 +27,12 @@ async fn show(cx: TaskContext<Show>, (): ()) -> Result<(String, Option<Vec<u8>>)
 }
 
 async fn stay(cx: TaskContext<Stay>, (): ()) -> Result<(), AnyError> {
-    cx.log(std::fs::read_to_string(cx.data().ok_or("nothing is beside it")?)?).await;
+    cx.log(std::fs::read_to_string(cx.data().ok_or("the task has no input object")?)?).await;
     while !matches!(cx.recv().await, Some(Signal::Stop { .. }) | None) {}
     Ok(())
 }
 
-/// Three workers that keep data, and two that do not.
+/// Starts three workers with a replica store and two without, and creates the set `films`.
 async fn fleet(folder: &std::path::Path) -> Cluster {
     let mut cluster = Cluster::start(&["athens", "sparta"], &[]).await;
     for name in ["ant", "bee", "cat", "dog", "eel"] {
@@ -65,8 +66,8 @@ async fn a_task_of_any_class_finds_its_object() {
     let cluster = fleet(folder.path()).await;
     let (athens, sparta) = (cluster.control("athens"), cluster.control("sparta"));
     let refused = submitted(sparta, "films/a.mp4").await.unwrap_err();
-    // The control nodes do not have the class.
-    let told = ["5 lack the object films/a.mp4", "write it by `phalanx data put`"];
+    // The control nodes lack the job class, so only the five workers lack the object.
+    let told = ["5 lack the object films/a.mp4", "write it with `phalanx data put`"];
     assert!(told.iter().all(|words| refused.contains(words)), "{refused}");
 
     let film = vec![7; 300_000];
@@ -85,8 +86,8 @@ async fn a_task_of_any_class_finds_its_object() {
         mapped.iter().all(|(worker, content)| holders.contains(worker) && *content == Some(film.clone()))
     );
     let (_, content) = athens.run::<Show>(()).await.unwrap();
-    assert_eq!(content, None, "it asked for nothing");
-    first("nothing is left beside them", async || {
+    assert_eq!(content, None, "a task without `near` should get no input");
+    first("the pinned inputs are removed", async || {
         let left = |name: &str| std::fs::read_dir(folder.path().join(name).join("beside")).unwrap().count();
         (["ant", "bee", "cat"].map(left) == [0; 3]).then_some(())
     })
@@ -112,18 +113,18 @@ async fn a_job_stays_where_it_is_though_its_object_goes() {
         }
         (running.len() == 2 && running.values().all(|log| log == "a film")).then_some(running)
     };
-    let before = first("both run beside it", &running).await;
+    let before = first("both tasks run and have read the object", &running).await;
     films.remove("a.txt").await.unwrap();
-    // Once another job has no worker, the workers were looked at since.
+    // Once a second job finds no eligible worker, the scheduler must have seen the removal.
     let late = Jobs::spec::<Stay>("late".parse().unwrap(), &(), Count::Exactly(1)).unwrap();
-    // The control node that supervises it tells.
+    // Only the job's supervisor emits the event, so subscribe on both control nodes.
     let (mut ours, mut theirs) = (athens.subscribe(), cluster.control("sparta").subscribe());
     athens.jobs().apply(JobSpec { requirements: near("films/a.txt"), ..late }).await.unwrap();
     let is_late = |event: &ClusterEvent| {
         matches!(event, ClusterEvent::Job(JobEvent::Waiting { job, reason, .. })
             if job.as_str() == "late" && reason.contains("5 lack the object films/a.txt"))
     };
-    within(Duration::from_secs(30), "another job waits", async {
+    within(Duration::from_secs(30), "the second job waits for a worker", async {
         loop {
             let event = tokio::select! {
                 event = ours.next() => event,
@@ -135,8 +136,8 @@ async fn a_job_stays_where_it_is_though_its_object_goes() {
         }
     })
     .await;
-    assert_eq!(running().await, Some(before), "they have it until they end");
-    within(Duration::from_secs(30), "the job goes", athens.jobs().remove(&"stay".parse().unwrap()))
+    assert_eq!(running().await, Some(before), "running tasks should keep their input");
+    within(Duration::from_secs(30), "the job is removed", athens.jobs().remove(&"stay".parse().unwrap()))
         .await
         .unwrap();
 }

@@ -1,4 +1,5 @@
-//! What is published reaches every node once, also around a cut; events are numbered, and readers go on where they were.
+//! A broadcast message reaches every node once, even around a broken link. Cluster events are numbered, so
+//! that a subscriber can resume.
 
 use bytes::Bytes;
 use phalanx::{ClusterEvent, ClusterEvents, Fence, Forgotten, NodeId, NodeStatus, PublishError};
@@ -9,10 +10,10 @@ fn user(from: &str, name: &str, payload: &'static [u8]) -> ClusterEvent {
     ClusterEvent::User { from, name: name.to_owned(), payload: Bytes::from_static(payload) }
 }
 
-/// The next event of the user's own.
+/// Returns the next `ClusterEvent::User`, skipping other events.
 async fn next_user(events: &mut ClusterEvents) -> ClusterEvent {
     loop {
-        let event = soon("an event", events.next()).await.unwrap();
+        let event = soon("an event arrives", events.next()).await.unwrap();
         if matches!(event, ClusterEvent::User { .. }) {
             return event;
         }
@@ -28,7 +29,11 @@ async fn what_a_control_node_publishes_is_heard_once_by_every_node() {
     cluster.control("athens").publish("weather", &b"sun"[..]).unwrap();
     for events in &mut everybody {
         assert_eq!(next_user(events).await, user("athens", "weather", b"rain"));
-        assert_eq!(next_user(events).await, user("athens", "weather", b"sun"), "in order, and each once");
+        assert_eq!(
+            next_user(events).await,
+            user("athens", "weather", b"sun"),
+            "events should arrive once and in order"
+        );
     }
     let athens = cluster.control("athens");
     assert_eq!(athens.publish("", Bytes::new()), Err(PublishError::Name { bytes: 0 }));
@@ -45,18 +50,18 @@ async fn a_reader_that_comes_back_goes_on_and_a_number_from_elsewhere_is_a_gap()
     }
     let mut first = athens.subscribe_since(0);
     let seen = loop {
-        let event = soon("an event", first.next_numbered()).await.unwrap();
+        let event = soon("an event arrives", first.next_numbered()).await.unwrap();
         if event.event == user("athens", "count", b"2") {
             break event.number;
         }
     };
     assert_eq!(next_user(&mut athens.subscribe_since(seen)).await, user("athens", "count", b"3"));
-    // What the worker has counted means nothing here.
+    // Event numbers are per node, so a number from another node is reported as a gap.
     let elsewhere = 7;
-    let gap = soon("an event", athens.subscribe_since(elsewhere).next()).await;
+    let gap = soon("an event arrives", athens.subscribe_since(elsewhere).next()).await;
     assert_eq!(gap, Some(ClusterEvent::Gap { after: elsewhere }));
     let mut workers_own = cluster.worker("camera").subscribe_since(0);
-    let own = soon("its own status", workers_own.next()).await.unwrap();
+    let own = soon("the worker emits its own status", workers_own.next()).await.unwrap();
     assert!(matches!(own, ClusterEvent::Worker { hosted: None, .. }), "{own:?}");
 }
 
@@ -72,19 +77,23 @@ async fn a_worker_that_will_not_come_back_is_forgotten_everywhere() {
         known
     };
     let owner = cluster.ring_owner("camera");
-    assert_eq!(cluster.control(&owner).forget(&camera).await, Forgotten::Connected, "it is left alone");
+    assert_eq!(
+        cluster.control(&owner).forget(&camera).await,
+        Forgotten::Connected,
+        "a connected worker should not be forgotten"
+    );
     drop(cluster.take_worker("camera"));
-    until("it is missed", async || {
+    until("the worker is listed as disconnected", async || {
         let workers = cluster.control(&owner).workers().await;
         workers.iter().any(|worker| worker.worker == camera && worker.status == NodeStatus::NotConnected)
     })
     .await;
     assert!(known(&cluster).await > 0);
     let other = cluster.control(if owner == "athens" { "sparta" } else { "athens" });
-    assert_eq!(other.forget(&camera).await, Forgotten::Dropped, "by its owner");
-    until("nobody knows it", async || known(&cluster).await == 0).await;
+    assert_eq!(other.forget(&camera).await, Forgotten::Dropped, "the owner should drop the worker");
+    until("no control node lists the worker", async || known(&cluster).await == 0).await;
     cluster.add_worker("camera").await;
-    until("it is welcome again", async || {
+    until("the worker rejoins", async || {
         let hosted: Vec<Fence> =
             cluster.control(&owner).workers().await.iter().filter_map(|worker| worker.hosted).collect();
         !hosted.is_empty() && known(&cluster).await > 0

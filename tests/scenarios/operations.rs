@@ -1,4 +1,5 @@
-//! What every worker can be asked and told, from any control node: who it is, what it runs, its labels, its state.
+//! The built-in operations on every worker, called from any control node: reading its information and tasks,
+//! and changing its labels and state.
 
 use std::time::Duration;
 
@@ -51,9 +52,9 @@ async fn labels_change_at_run_time_and_everybody_learns_of_it() {
             {
             }
         };
-        soon("the owner says so", labelled).await;
+        soon("the owner emits the label event", labelled).await;
         for asked in cluster.controls() {
-            until("the list shows it", async || {
+            until("the node list shows the new labels", async || {
                 let nodes = asked.nodes().await.nodes;
                 nodes.iter().any(|node| node.node.as_str() == "label-w" && node.labels == labels)
             })
@@ -79,7 +80,7 @@ async fn a_worker_stands_by_stops_and_is_ready_again_and_its_tasks_hear_of_it() 
     let before = far.stop_progress().await.unwrap();
     assert_eq!((before.status, before.tasks, before.told), (NodeStatus::Standby, 2, 0));
     assert_eq!(far.stop_tasks(Duration::from_secs(3)).await, Ok(NodeStatus::Stopping));
-    until("only the deaf one is left, and is to be ended soon", async || {
+    until("only the unresponsive task remains, with a kill deadline", async || {
         let progress = far.stop_progress().await.unwrap();
         let [left] = &progress.named[..] else { return false };
         assert_eq!((progress.status, progress.tasks, progress.told), (NodeStatus::Stopping, 1, 1));
@@ -89,10 +90,13 @@ async fn a_worker_stands_by_stops_and_is_ready_again_and_its_tasks_hear_of_it() 
         true
     })
     .await;
-    assert_eq!(soon("it stops", watching.output()).await, Ok("told to stop".to_owned()));
-    assert_eq!(soon("it is ended", deaf.output()).await, Err(phalanx::TaskError::Stopped));
-    until("it has stopped", async || near.status().await == Ok(NodeStatus::Stopped)).await;
-    until("the list says so", async || {
+    assert_eq!(soon("the cooperative task stops", watching.output()).await, Ok("told to stop".to_owned()));
+    assert_eq!(
+        soon("the unresponsive task is killed", deaf.output()).await,
+        Err(phalanx::TaskError::Stopped)
+    );
+    until("the worker has stopped", async || near.status().await == Ok(NodeStatus::Stopped)).await;
+    until("the node list shows the worker as stopped", async || {
         let nodes = cluster.control(&other).nodes().await.nodes;
         nodes.iter().any(|node| node.node.as_str() == "state-w" && node.status == NodeStatus::Stopped)
     })

@@ -1,4 +1,5 @@
-//! Operators over the network: streams for who proves the cluster's secret, and nothing for anybody else.
+//! Operator connections over the network. Only a client that authenticates with the cluster secret gets a
+//! stream.
 
 use bytes::Bytes;
 use phalanx::{Address, Operator, OperatorError, Secret, SystemEntropy};
@@ -20,18 +21,21 @@ async fn an_operator_asks_is_answered_and_is_no_member() {
     let nobody = Address::from(std::net::SocketAddr::from(([127, 0, 0, 1], 1)));
     let addresses = [nobody, athens.local_addr().into()];
     let operator = Operator::connect(tests::CLUSTER_NAME, &cluster.secret, &addresses).await.unwrap();
-    assert_eq!(operator.peer().node.as_str(), "athens", "the first that answers");
+    assert_eq!(operator.peer().node.as_str(), "athens", "the first reachable address should be used");
     let mut stream = operator.open().await.unwrap();
     for message in [&b"status"[..], b"", &[7; 1 << 20]] {
         stream.send(Bytes::copy_from_slice(message)).await.unwrap();
-        assert_eq!(soon("an answer", stream.recv()).await.unwrap().unwrap(), message);
+        assert_eq!(soon("the echo arrives", stream.recv()).await.unwrap().unwrap(), message);
     }
     let view = athens.cluster().borrow().clone();
-    assert_eq!(view.members.len(), 2, "an operator is no member");
+    assert_eq!(view.members.len(), 2, "an operator should not be a member");
     stream.finish();
-    assert_eq!(soon("the end", stream.recv()).await.unwrap(), None);
-    let name = soon("the node has heard the end", echo).await.unwrap();
-    assert!(athens.workers().await.iter().all(|worker| worker.worker != name), "and no worker");
+    assert_eq!(soon("the stream ends", stream.recv()).await.unwrap(), None);
+    let name = soon("the control node sees the stream end", echo).await.unwrap();
+    assert!(
+        athens.workers().await.iter().all(|worker| worker.worker != name),
+        "an operator should not be a worker"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -56,7 +60,8 @@ async fn without_the_secret_or_a_listener_there_is_no_stream() {
         Operator::connect(tests::CLUSTER_NAME, &cluster.secret, &[]).await,
         Err(OperatorError::NoAddress)
     ));
-    // The program of this node serves no operators, and says so at once or a little later.
+    // This application does not listen for operators. The refusal comes either on connecting or on the first
+    // stream.
     let refused = match connect(tests::CLUSTER_NAME, &cluster.secret, athens.local_addr()).await {
         Err(refused) => refused.to_string(),
         Ok(operator) => {
@@ -64,8 +69,8 @@ async fn without_the_secret_or_a_listener_there_is_no_stream() {
                 let mut stream = operator.open().await?;
                 stream.recv().await
             };
-            soon("it is refused", asked).await.unwrap_err().to_string()
+            soon("the stream is refused", asked).await.unwrap_err().to_string()
         }
     };
-    assert!(refused.contains("takes no operators"), "{refused}");
+    assert!(refused.contains("does not accept operator connections"), "{refused}");
 }

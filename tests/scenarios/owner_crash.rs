@@ -1,4 +1,4 @@
-//! When the owner of a worker is gone, another control node takes it over, and its tasks have not noticed.
+//! When a worker's owner fails, another control node takes the worker over, and its tasks are unaffected.
 
 use std::time::Duration;
 
@@ -6,14 +6,14 @@ use phalanx::{CallOptions, NodeId, NodeStatus, Placement, StartError};
 use tests::{Ask, Cluster, Knob, OWN_ADDRESS, Probe, Said, Seen, What, Work, first, soon};
 use tokio::time::Instant;
 
-/// Checks that each number was handled, in order, and that only repeats came between: after a crash an event may come
-/// again, with the same sequence. The handler's state goes on from a checkpoint that the worker kept.
+/// Asserts that every event was handled, in order. After a crash an event may be redelivered with the same
+/// sequence number, and the handler's state resumes from the checkpoint that the worker stored.
 fn assert_no_gap(entries: &[Seen]) {
     let mut last = 0;
     for seen in entries {
         assert!(!matches!(seen.what, What::Gap(_)), "{seen:?}");
         assert!(seen.sequence <= last + 1, "{} came after {last}: {entries:?}", seen.sequence);
-        assert_eq!(seen.before, seen.sequence - 1, "the state of the handler fits the event: {seen:?}");
+        assert_eq!(seen.before, seen.sequence - 1, "the handler's state should match the event: {seen:?}");
         if let What::Event(Said::Number(number)) = seen.what {
             assert_eq!(number, seen.sequence, "{seen:?}");
         }
@@ -45,16 +45,16 @@ async fn workers_of_a_lost_owner_are_taken_over_and_their_tasks_go_on() {
     cluster.ledger.wait_begun(1).await;
 
     drop(cluster.take_control(&owner));
-    let (answer, took) = soon("the request in flight ends", in_flight).await.unwrap();
+    let (answer, took) = soon("the in-flight request ends", in_flight).await.unwrap();
     assert!(answer.is_err() && took < Duration::from_secs(4), "{answer:?} after {took:?}");
     let elsewhere = |seen: &[Seen]| seen.iter().filter(|seen| seen.control != owner).count() >= 10;
-    cluster.record.wait_for("events come at another control node", task.id(), elsewhere).await;
+    cluster.record.wait_for("events arrive at another control node", task.id(), elsewhere).await;
     cluster.settled().await;
 
     assert_eq!(task.command(Knob::Note(3)).await, Ok(1));
     task.command(Knob::Finish).await.unwrap();
-    assert_eq!(soon("the output comes to who waits for it", waiting).await.unwrap(), Ok("3".into()));
-    assert_eq!(soon("and to who asks now", task.output()).await, Ok("3".into()));
+    assert_eq!(soon("the earlier caller gets the output", waiting).await.unwrap(), Ok("3".into()));
+    assert_eq!(soon("a later caller gets the output", task.output()).await, Ok("3".into()));
     assert_no_gap(&cluster.record.wait_ended(task.id()).await);
     for (name, number) in workers.iter().zip(10..) {
         assert_eq!(cluster.worker(name).status(), NodeStatus::Ready);
@@ -67,7 +67,7 @@ async fn workers_of_a_lost_owner_are_taken_over_and_their_tasks_go_on() {
     assert_eq!(
         (cluster.ledger.begun(1), cluster.ledger.was_dropped(1)),
         (1, true),
-        "at most once, and cancelled"
+        "the request should start once and be cancelled"
     );
     cluster.shutdown().await;
 }
@@ -81,7 +81,7 @@ async fn workers_of_a_lost_owner_stay_where_they_were_taken_over() {
     let survivor = cluster.bystander(workers[0]);
     let orphans: Vec<&str> =
         workers.iter().copied().filter(|worker| cluster.ring_owner(worker) == lost).collect();
-    let placement = first("all control nodes know that heirs stand in", async || {
+    let placement = first("the placement fails over to first standbys", async || {
         let control = cluster.control(&survivor);
         let placement = control.ownership().borrow().placement().clone();
         let by_heirs = Placement::with_heirs(&control.cluster().borrow().roster);
@@ -120,7 +120,8 @@ async fn a_task_outlives_every_control_node() {
     old.shutdown().await;
     drop(old);
     let before = cluster.record.of(task.id()).len();
-    // The same name and port, and nothing remembered: the worker's checkpoint is all there is of the handler's state.
+    // Restart with the same name and port but no stored state. The handler's state survives only in the
+    // worker's checkpoint.
     let control = first("the port is free again", async || {
         match cluster.control_builder("alone-c1").listen(&address).start().await {
             Ok(control) => Some(control),

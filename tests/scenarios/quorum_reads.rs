@@ -1,4 +1,5 @@
-//! Reads, lists and writes of objects while replicas are behind, empty, frozen, damaged or of an older version.
+//! Reading, listing and writing objects while replicas are stale, empty, frozen, damaged or on an older
+//! version.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -16,21 +17,22 @@ use tests::{CLUSTER_NAME, Cluster, until, within};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fault {
     None,
-    /// Fails every request.
+    /// The worker fails every request.
     Down,
-    /// Never answers.
+    /// The worker never responds.
     Frozen,
-    /// Takes no writes, not even from repair.
+    /// The worker refuses all writes, including repairs.
     Behind,
-    /// Ends each transfer after 100,000 bytes.
+    /// The worker ends each transfer after 100,000 bytes.
     BreaksOff,
-    /// Behaves like version 0.1.12 with a flipped byte in each object: reports no status, and verifies nothing.
+    /// The worker behaves like version 0.1.12, which reports no status and verifies nothing, and flips a bit
+    /// in each object.
     OldAndRotten,
-    /// Behaves like version 0.1.12.
+    /// The worker behaves like version 0.1.12.
     Old,
 }
 
-/// A real data server behind a fault.
+/// A real data server wrapped in an injectable fault.
 #[derive(Clone)]
 struct Faulty(Arc<Mutex<(Fault, DataServer)>>);
 
@@ -97,7 +99,7 @@ fn server(folder: &TempDir, name: &str, ahead_ms: u64) -> DataServer {
     DataServer::open(folder.path().join(name), config, move || SystemWallClock.unix_ms() + ahead_ms).unwrap()
 }
 
-/// A set with three replicas.
+/// A cluster of three faulty workers that each hold a replica of one set.
 struct Fleet {
     set: DataSet,
     workers: [Faulty; 3],
@@ -135,8 +137,10 @@ impl Fleet {
 
     async fn put_everywhere(&self, name: &str, content: impl Into<Bytes>) {
         self.set.put(name, content).await.unwrap();
-        until("all replicas have it", async || self.set.whereabouts(name).await.unwrap().workers.len() == 3)
-            .await;
+        until("all replicas have the object", async || {
+            self.set.whereabouts(name).await.unwrap().workers.len() == 3
+        })
+        .await;
     }
 
     async fn names(&self) -> Result<Vec<String>, DataError> {
@@ -148,7 +152,7 @@ impl Fleet {
     }
 }
 
-/// The bytes that a reader hands out, and how it ends.
+/// Reads an object to its end. Returns the bytes that were read, and the result.
 async fn drain(mut reading: DataReading) -> (Vec<u8>, Result<(), DataError>) {
     let mut content = Vec::new();
     loop {
@@ -166,7 +170,7 @@ async fn a_replica_that_is_behind_or_empty_is_never_believed_alone() {
     fleet.put_everywhere("changed", "old").await;
     fleet.put_everywhere("removed", "old").await;
     fleet.inject([Fault::Behind, Fault::None, Fault::None]);
-    // All in one shard, so that its list has several pages.
+    // Put all objects in one shard, so that its listing has several pages.
     let in_shard = |name: &String| phalanx_data::Part::of(&name.parse().unwrap()).number() == 0;
     let mut names: Vec<String> = (0..).map(|at| format!("new/{at:05}")).filter(in_shard).take(450).collect();
     try_join_all(names.iter().map(|name| set.put(name, "new"))).await.unwrap();
@@ -233,8 +237,8 @@ async fn a_frozen_worker_stalls_nothing() {
     fleet.inject([Fault::Frozen, Fault::None, Fault::None]);
     let length = DataSet::STREAM_BUFFER_BYTES + 1;
     let chunks = || stream::iter([Ok(Bytes::from(vec![7; length]))]);
-    // Both fit within the deadline of a single request to the frozen worker.
-    within(Duration::from_secs(9), "a write and a list", async {
+    // Both operations must finish before a single request to the frozen worker would time out.
+    within(Duration::from_secs(9), "a write and a listing complete", async {
         set.put("large", large()).await.unwrap();
         assert_eq!(fleet.names().await.unwrap(), ["large"]);
     })

@@ -1,4 +1,4 @@
-//! A program that has just started a node hears that it is ready, or why it is not.
+//! `wait_ready` returns once a new node is ready, or explains why it is not.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,10 +16,10 @@ fn control(secret: &Secret) -> phalanx::ControlBuilder {
     Control::builder("ready", secret).id("ready-c").listen("127.0.0.1:0")
 }
 
-/// Why a worker is not ready, in the words for people.
+/// Starts a worker that cannot become ready, and returns the error message of `wait_ready`.
 async fn why_not(builder: phalanx::WorkerBuilder) -> String {
     let worker = builder.start().await.unwrap();
-    soon("it knows why", worker.wait_ready()).await.unwrap_err().to_string()
+    soon("`wait_ready` fails", worker.wait_ready()).await.unwrap_err().to_string()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -27,7 +27,7 @@ async fn a_worker_that_has_no_owner_says_why() {
     let (secret, other) = (Secret::random(), Secret::random());
     let control = control(&secret).start().await.unwrap();
     let worker = |secret: &Secret| Worker::builder("ready", secret).listen("127.0.0.1:0");
-    // The last of these knows no address. They wait for the same ten seconds.
+    // The last worker has no peer addresses. All three wait out the same ten seconds concurrently.
     let (stranger, lonely, lost) = tokio::join!(
         why_not(worker(&other).peers(control.local_addr())),
         why_not(worker(&secret).peers("127.0.0.1:1, localhost:1")),
@@ -35,7 +35,10 @@ async fn a_worker_that_has_no_owner_says_why() {
     );
     let address = control.local_addr().to_string();
     assert!(stranger.contains(&address) && stranger.contains("secret"), "{stranger}");
-    assert!(lonely.contains("127.0.0.1:1: its host reports that no process listens there"), "{lonely}");
+    assert!(
+        lonely.contains("127.0.0.1:1: its host reports that no process listens on that port"),
+        "{lonely}"
+    );
     assert!(lost.contains("`peers`"), "{lost}");
 }
 
@@ -54,7 +57,7 @@ async fn a_worker_waits_for_a_control_node_that_starts_later() {
     soon("the worker is ready", waiting).await.unwrap().unwrap();
     control.worker(worker.id()).status().await.unwrap();
     worker.standby().await;
-    assert_eq!(worker.status(), NodeStatus::Standby, "what was done is seen at once");
+    assert_eq!(worker.status(), NodeStatus::Standby, "the status change should be visible immediately");
     assert!(matches!(worker.wait_ready().await, Err(ReadyError::AtRest { status: NodeStatus::Standby, .. })));
     worker.shutdown().await;
     assert_eq!(worker.wait_ready().await, Err(ReadyError::Stopped));
@@ -65,12 +68,12 @@ async fn a_control_node_is_ready_with_those_that_it_expects() {
     let secret = Secret::random();
     let first = control(&secret).expected_controls(2).form_deadline(Duration::from_millis(100));
     let first = first.start().await.unwrap();
-    let error = soon("it gives up", first.wait_ready()).await.unwrap_err();
+    let error = soon("the formation deadline passes", first.wait_ready()).await.unwrap_err();
     assert!(error.to_string().contains("only 1 of 2 expected control nodes"), "{error}");
     let second = control(&secret).id("ready-d").peers(first.local_addr()).expected_controls(2);
     let second = second.job::<Adder>(request_fn(async |number| Ok(number + 1))).start().await.unwrap();
-    soon("the second is ready", second.wait_ready()).await.unwrap();
-    soon("the first takes it in", first.wait_ready()).await.unwrap();
+    soon("the second control node is ready", second.wait_ready()).await.unwrap();
+    soon("the first control node is ready", first.wait_ready()).await.unwrap();
     assert_eq!(first.worker(second.id()).request::<Adder>(1).await.unwrap(), 2);
     second.shutdown().await;
     assert_eq!(second.wait_ready().await, Err(ReadyError::Stopped));
@@ -101,7 +104,11 @@ async fn closures_share_what_they_capture() {
     soon("the worker is ready", worker.wait_ready()).await.unwrap();
     let adder = control.worker(worker.id());
     assert_eq!(adder.request::<Adder>(3).await.unwrap(), 3);
-    assert_eq!(adder.request::<Adder>(4).await.unwrap(), 7, "each call sees what the others have done");
+    assert_eq!(
+        adder.request::<Adder>(4).await.unwrap(),
+        7,
+        "each call should see the effects of earlier ones"
+    );
     let error = adder.request::<Adder>(5).await.unwrap_err();
     assert_eq!(error.to_string(), "the job failed: that is too much");
     assert_eq!(adder.start::<Adder>(100).await.unwrap().output().await.unwrap(), 112);

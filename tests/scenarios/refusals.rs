@@ -1,12 +1,13 @@
-//! Who does not belong here does not get in, and both ends can tell why.
+//! A node with the wrong secret or cluster name is refused, and both ends log the reason.
 
 use phalanx::{Control, NodeStatus, Secret, StartError, StaticPeers, SystemEntropy, Worker};
 use tests::{CLUSTER_NAME, Cluster, Logs, until};
 
-/// How many refusals to watch before it is believed that there will be no link: the first dials and what follows them.
+/// The number of refusals to wait for before concluding that a node cannot connect. It covers the first dial
+/// and a retry.
 const REFUSALS_WATCHED: usize = 2;
 
-/// Waits until the log has lines with these texts, and returns the first one.
+/// Waits until `REFUSALS_WATCHED` log lines contain all of `texts`, and returns the first.
 async fn logged(texts: &[&str]) -> String {
     until(&format!("log lines with {texts:?}"), async || Logs::get().with(texts).len() >= REFUSALS_WATCHED)
         .await;
@@ -40,7 +41,7 @@ async fn a_node_with_another_secret_never_attaches() {
         let line = logged(&["a peer was refused", &format!("claimed={name}@")]).await;
         assert!(line.contains("the secret is wrong"), "{line}");
     }
-    // What the refused ends log says the same, once, and where that is.
+    // Each refused node logs the same reason once, with the control node's address.
     let refused = format!("{}: the secret is wrong", cluster.control("secret-c1").local_addr());
     for who in ["this worker reaches no control node", "this node reaches no other control node"] {
         until(&format!("a warning that {who}"), async || Logs::get().with(&[who, &refused]).len() == 1).await;

@@ -1,4 +1,4 @@
-//! A worker that goes away is said to be away; one that comes back is a new boot of the same worker.
+//! A lost worker is reported as disconnected, and a restarted one is a new boot of the same worker.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ async fn a_worker_that_is_gone_is_not_connected_at_once() {
     let (owner, other) = (cluster.ring_owner("gone-w"), cluster.bystander("gone-w"));
     let mut events = cluster.control(&owner).subscribe();
     drop(cluster.take_worker("gone-w"));
-    soon("the owner says so", async {
+    soon("the owner reports the disconnection", async {
         loop {
             match events.next().await {
                 Some(ClusterEvent::Worker { worker, status: NodeStatus::NotConnected, .. })
@@ -20,7 +20,7 @@ async fn a_worker_that_is_gone_is_not_connected_at_once() {
                     return;
                 }
                 Some(_) => {}
-                None => panic!("the events of a control node that runs have ended"),
+                None => panic!("the event stream of a running control node ended"),
             }
         }
     })
@@ -73,17 +73,17 @@ async fn a_worker_that_restarts_is_a_new_boot_and_its_tasks_are_lost() {
         assert_eq!(answer.map(|answer| answer.text), Ok("back".into()), "{control}");
     }
     for task in &tasks {
-        assert_eq!(soon("a lost task is said to be lost", task.output()).await, Err(TaskError::Lost));
-        let command = soon("a command to it ends", task.command(Knob::Note(1))).await;
+        assert_eq!(soon("the task is reported as lost", task.output()).await, Err(TaskError::Lost));
+        let command = soon("a command to the lost task fails", task.command(Knob::Note(1))).await;
         assert_eq!(command, Err(CallError::NotExecuted(Reason::OtherGeneration)));
-        let stop = soon("an order to stop it ends", task.stop(Duration::from_secs(1))).await;
+        let stop = soon("a stop of the lost task fails", task.stop(Duration::from_secs(1))).await;
         assert_eq!(stop, Err(CallError::NotExecuted(Reason::OtherGeneration)));
-        let sent = soon("a transfer into it ends", task.send_bytes("late")).await;
+        let sent = soon("a transfer to the lost task fails", task.send_bytes("late")).await;
         assert_eq!(sent, Err(phalanx::TransferError::Refused(Reason::OtherGeneration)));
     }
     let seen = cluster.record.wait_ended(tasks[0].id()).await;
     let [.., gap, end] = &seen[..] else { panic!("{seen:?}") };
-    assert_eq!(gap.what, What::Gap(4..=u64::MAX), "nobody knows what it would have said");
+    assert_eq!(gap.what, What::Gap(4..=u64::MAX), "the gap should have no upper bound");
     assert_eq!(end.what, What::Ended(Err(TaskError::Lost)));
     let task = cluster.through(&ways[0], "boot-w").start::<Probe>(Work::Count(1)).await.unwrap();
     assert!(cluster.record.wait_ended(task.id()).await[0].generation > old);
@@ -100,7 +100,7 @@ async fn of_two_workers_with_one_name_the_first_stays_with_its_tasks() {
     for node in [&second, &first] {
         let is_told =
             || node.notices().borrow().iter().any(|notice| matches!(notice, Notice::NameTwice { .. }));
-        until("both are told", async || is_told()).await;
+        until("both workers report the name conflict", async || is_told()).await;
     }
     assert_eq!((second.owner(), first.status()), (None, NodeStatus::Ready));
     let answer = worker().request::<Probe>(Ask::Echo(1, "first".into())).await;

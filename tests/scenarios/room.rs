@@ -1,4 +1,5 @@
-//! A job goes where there is room: many at one time share the workers, and who finds no room says so and waits.
+//! Jobs are scheduled on workers with free capacity. Concurrent jobs are spread over the workers, and a job
+//! that finds no capacity reports that and waits.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +8,7 @@ use phalanx::{
 };
 use tests::{Cluster, Probe, Work, until};
 
-/// How many tasks a worker takes.
+/// The maximum number of tasks per worker.
 const TASKS_MAX: usize = 64;
 
 fn name(number: usize) -> JobName {
@@ -18,7 +19,8 @@ async fn apply(control: &Control, jobs: std::ops::Range<usize>) {
     for number in jobs {
         let mut spec = Jobs::spec::<Probe>(name(number), &Work::Listen, Count::Exactly(1)).unwrap();
         spec.requirements = Requirements { selector: "crew".parse().unwrap(), ..Requirements::default() };
-        // Both see the same disk. How busy the machine is, they say at different moments.
+        // Rank by disk usage, which is the same for both workers. Their load would differ, because they
+        // sample it at different times.
         spec.preferences = Preferences::new(Ranking::LeastLoaded(Metric::Disk));
         control.jobs().apply(spec).await.unwrap();
     }
@@ -33,7 +35,7 @@ fn refusals(job: &Job) -> usize {
     ended.filter(|ended| ended.was_refused() && !ended.found_no_room()).count()
 }
 
-/// How many jobs each worker runs.
+/// Returns the number of running instances on each worker.
 fn shares(jobs: &[Job]) -> Vec<usize> {
     let running =
         jobs.iter().flat_map(|job| &job.instances).filter(|one| one.state == InstanceState::Running);
@@ -56,30 +58,35 @@ async fn a_hundred_jobs_share_two_workers_and_what_finds_no_room_waits_for_it() 
     cluster.formed().await;
     let [one, other] = ["room-c1", "room-c2"].map(|control| cluster.control(control));
 
-    // Two control nodes place them at the same time, and neither hears of the other's choices.
+    // Two control nodes schedule the jobs concurrently, and neither knows the other's choices.
     apply(one, 0..100).await;
-    until("a hundred run", async || one.jobs().list().await.iter().filter(|job| runs(job)).count() == 100)
-        .await;
+    until("all 100 jobs are running", async || {
+        one.jobs().list().await.iter().filter(|job| runs(job)).count() == 100
+    })
+    .await;
     let jobs = one.jobs().list().await;
     let split = shares(&jobs);
     assert!(split.len() == 2 && split[0].abs_diff(split[1]) <= 20, "{split:?}");
-    assert!(jobs.iter().all(|job| refusals(job) == 0), "there was room for each of them");
+    assert!(jobs.iter().all(|job| refusals(job) == 0), "no job should be refused while there is capacity");
 
     apply(one, 100..140).await;
     let waiting = "2 workers are full (64 of 64 tasks)";
-    until("those without a place say for what they wait", async || {
+    until("the unscheduled jobs report why they are waiting", async || {
         let jobs = other.jobs().list().await;
         let waits = jobs.iter().filter_map(|job| job.instances.first()?.waits_for());
         shares(&jobs) == [TASKS_MAX; 2] && waits.filter(|reason| *reason == waiting).count() == 12
     })
     .await;
     let jobs = one.jobs().list().await;
-    assert!(jobs.iter().all(|job| job.status() != JobStatus::Degraded), "they wait for their first worker");
+    assert!(
+        jobs.iter().all(|job| job.status() != JobStatus::Degraded),
+        "jobs that wait for their first worker should not be degraded"
+    );
 
     for number in 0..12 {
         one.jobs().remove(&name(number)).await.unwrap();
     }
-    until("all have a place", async || {
+    until("all jobs are running", async || {
         let jobs = other.jobs().list().await;
         jobs.len() == 128 && jobs.iter().all(runs)
     })

@@ -1,15 +1,17 @@
-//! Nodes stop in order however busy their machine is.
+//! Nodes shut down gracefully even on an overloaded machine.
 
 use std::thread;
 
 use tests::{Cluster, Knob, Logs, Probe, Work, soon};
 use tokio::runtime::Runtime;
 
-/// How many clusters there are at one time: more than the machine has time for, so that threads are late everywhere.
+/// The number of concurrent clusters. It overloads the machine, so that threads are delayed at arbitrary
+/// points.
 const LANES: usize = 8;
 const ROUNDS: usize = 60;
 
-/// A cluster that does one thing, and stops. Each other one has a control node more, which comes while the rest runs.
+/// Starts a cluster, runs one task, and shuts down. Every second cluster also gets a control node that joins
+/// later.
 async fn live(number: usize) {
     let (control, worker) = (format!("stops-c{number}"), format!("stops-w{number}"));
     let mut cluster = Cluster::start(&[&control], &[&worker]).await;
@@ -25,12 +27,12 @@ async fn live(number: usize) {
 }
 
 #[test]
-#[ignore = "it starts 480 clusters, which takes two minutes"]
+#[ignore = "starts 480 clusters, which takes two minutes"]
 fn no_part_of_a_node_hangs_when_it_stops() {
     let lanes: Vec<_> = (0..LANES)
         .map(|lane| {
             thread::spawn(move || {
-                // A runtime that is dropped waits for what blocks it.
+                // Dropping a runtime waits for its blocking tasks.
                 (0..ROUNDS).for_each(|round| Runtime::new().unwrap().block_on(live(lane * ROUNDS + round)));
             })
         })
@@ -38,5 +40,5 @@ fn no_part_of_a_node_hangs_when_it_stops() {
     for lane in lanes {
         lane.join().unwrap();
     }
-    assert_eq!(Logs::get().with(&["a part of this node hangs"]), Vec::<String>::new());
+    assert_eq!(Logs::get().with(&["a shutdown stage timed out"]), Vec::<String>::new());
 }

@@ -1,4 +1,5 @@
-//! A task of a job that is told to stop, in whatever way, counts as killed, with the reason, and its job starts another one.
+//! However a job's task is stopped, it is recorded as killed with the reason, and the job starts a
+//! replacement.
 
 use std::time::Duration;
 
@@ -14,7 +15,8 @@ const GRACE: Duration = Duration::from_secs(20);
 
 const WORKERS: [&str; 2] = ["stops-w1", "stops-w2"];
 
-/// Waits for a command until it is told to stop, and returns nothing then, as one that has done its work.
+/// A WebAssembly module that waits for commands until it is stopped, and then returns successfully with no
+/// output.
 const GUEST: &str = r#"(module
     (import "phalanx" "command_wait" (func $command_wait (param i32) (result i32)))
     (memory (export "memory") 1)
@@ -23,21 +25,21 @@ const GUEST: &str = r#"(module
         (loop $next (br_if $next (i32.ne (call $command_wait (i32.const 60000)) (i32.const -5))))
         (i64.const 0)))"#;
 
-/// Ends well as soon as it is told to stop.
+/// A shell script that exits successfully on SIGTERM.
 const SCRIPT: &str = "trap 'exit 0' TERM; while :; do sleep 0.05; done";
 
-/// How a task can be told to stop.
+/// A way to stop a task.
 #[derive(Debug, Clone, Copy)]
 enum Stop {
     /// `phalanx task stop`.
     Task,
-    /// A command of its own class.
+    /// The stop command of the task's own job class.
     Command,
     /// `phalanx node stop`.
     Node,
     /// `phalanx node drain --force`.
     Drain,
-    /// The end of its worker, as on SIGTERM.
+    /// A graceful shutdown of the task's worker, as on SIGTERM.
     Shutdown,
 }
 
@@ -58,7 +60,7 @@ impl Stage {
         stage
     }
 
-    /// Starts a worker that runs programs and shipped code.
+    /// Starts a worker that runs programs and WebAssembly modules.
     async fn add(&mut self, name: &str) {
         let supervisor = Supervisor::Program(env!("CARGO_BIN_EXE_program-worker").into());
         let logs = self.folder.path().join(name);
@@ -82,16 +84,16 @@ impl Stage {
         self.control().jobs().job(job).await?.instances.pop()
     }
 
-    /// The one task of a job, once it runs: its attempt, and where it is.
+    /// Waits until the job's only task is running, and returns its attempt number, worker and ID.
     async fn running(&self, job: &JobName) -> (u64, NodeId, TaskId) {
-        first(&format!("{job} runs"), async || {
+        first(&format!("{job} is running"), async || {
             let record = self.record(job).await.filter(|record| record.state == InstanceState::Running)?;
             Some((record.attempt.0, record.place.clone()?.node, Jobs::task(&record)?))
         })
         .await
     }
 
-    /// Tells the task of a job to stop, and sees what becomes of both.
+    /// Stops the job's task, and checks that it is recorded as killed with `reason` and is replaced.
     async fn stop(&mut self, job: &JobName, stop: Stop, reason: &str) {
         let what = format!("{job}: {stop:?}");
         let (attempt, node, task) = self.running(job).await;
@@ -111,12 +113,12 @@ impl Stage {
             }
             Stop::Shutdown => soon(&what, self.cluster.take_worker(node.as_str()).shutdown()).await,
         }
-        let ended = first(&format!("{what}: it has ended"), async || {
+        let ended = first(&format!("{what}: the attempt ends"), async || {
             let record = self.record(job).await?;
             record.ended.into_iter().find(|ended| ended.attempt.0 == attempt)
         })
         .await;
-        // How its program has ended follows, where the task had one.
+        // If the task ran a program, the reason is followed by its exit status.
         assert!(
             ended.state == InstanceState::Killed && ended.reason.starts_with(reason),
             "{what}: {ended:?}"
@@ -162,7 +164,7 @@ async fn what_is_told_to_stop_was_killed_and_its_job_goes_on() {
         (Stop::Shutdown, by_worker),
     ] {
         stage.stop(&program, stop, reason).await;
-        // What a guest is told by a command is its own affair.
+        // Commands to a WebAssembly guest are opaque, so there is no stop command for it.
         if !matches!(stop, Stop::Command) {
             stage.stop(&guest, stop, reason).await;
         }

@@ -1,4 +1,5 @@
-//! What a node stores lets it come back as itself, and lets a cluster come back without being told where it was.
+//! A node's store preserves its identity across restarts, and lets a restarted cluster form again without
+//! discovery.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -16,9 +17,10 @@ struct Stored {
     store: Arc<FileStore>,
 }
 
-/// Starts a control node whose store is in a file. Right after its last run the port may not be free yet.
+/// Starts a control node with its store in `file`. Retries while the previous run still holds the file or the
+/// port.
 async fn start(secret: &Secret, file: &Path, listen: SocketAddr, peers: Vec<SocketAddr>) -> Stored {
-    first("file and port are free", async || {
+    first("the store file and the port are free", async || {
         let store = Arc::new(FileStore::open(file).ok()?);
         let environment = Environment { store: store.clone(), ..Environment::real().unwrap() };
         let builder = Control::builder(CLUSTER_NAME, secret).listen(&listen.to_string());
@@ -34,7 +36,7 @@ async fn start(secret: &Secret, file: &Path, listen: SocketAddr, peers: Vec<Sock
 }
 
 async fn formed(nodes: &[Stored]) {
-    until("all see each other", async || {
+    until("all control nodes see each other", async || {
         nodes.iter().all(|node| {
             let view = node.control.cluster().borrow().clone();
             let alive = view.members.iter().filter(|member| member.liveness.is_alive()).count();
@@ -44,9 +46,10 @@ async fn formed(nodes: &[Stored]) {
     .await;
 }
 
-/// Waits until each store knows each node: what is written is in the bytes as it is.
+/// Waits until every node's stored roster contains every node. Names are stored verbatim, so a byte search
+/// finds them.
 async fn all_are_stored(nodes: &[Stored]) {
-    until("every store has the whole roster", async || {
+    until("every store has the complete roster", async || {
         nodes.iter().all(|node| {
             let roster = node.store.read("roster").unwrap().unwrap_or_default();
             nodes.iter().all(|other| {
@@ -74,7 +77,7 @@ async fn after_a_total_restart_the_members_find_each_other_without_discovery() {
         nodes.iter().map(|node| (node.control.id().clone(), node.control.local_addr())).collect();
     let boots: Vec<_> = nodes.iter().map(|node| node.control.cluster().borrow().local.clone()).collect();
 
-    // All at once and without a word.
+    // Crash all nodes at once.
     drop(nodes);
     let mut nodes = Vec::new();
     for (file, (_, address)) in files.iter().zip(&before) {
@@ -82,15 +85,15 @@ async fn after_a_total_restart_the_members_find_each_other_without_discovery() {
     }
     formed(&nodes).await;
     for (node, (id, boot)) in nodes.iter().zip(before.iter().map(|(id, _)| id).zip(&boots)) {
-        assert_eq!(node.control.id(), id, "the name is kept");
+        assert_eq!(node.control.id(), id, "the name should be preserved");
         assert!(
             node.control.cluster().borrow().local.generation > boot.generation,
-            "and the boot is a later one"
+            "the generation should increase"
         );
         assert_eq!(
             node.control.cluster().borrow().roster.entries().len(),
             3,
-            "and nobody else is remembered"
+            "the roster should have no extra entries"
         );
     }
     for node in &nodes {
@@ -98,7 +101,7 @@ async fn after_a_total_restart_the_members_find_each_other_without_discovery() {
     }
 }
 
-/// What runs of a job: the instance, its attempt and its worker.
+/// Returns the instance name, attempt number and worker of each running task that belongs to a job.
 async fn running(control: &Control) -> Vec<(String, u64, NodeId)> {
     let tasks = control.tasks().await.tasks.into_iter();
     let tasks = tasks.filter_map(|(worker, task)| {
@@ -110,10 +113,12 @@ async fn running(control: &Control) -> Vec<(String, u64, NodeId)> {
     tasks
 }
 
-/// Waits until a control node says that it is ready.
+/// Waits until the control node's cluster has formed and its metadata is in sync.
 async fn ready(control: &Control) {
-    soon("it has formed", control.formation().wait_for(|formation| formation.is_formed())).await.unwrap();
-    soon("it knows all", control.knowledge().wait_for(|knowledge| knowledge.is_whole)).await.unwrap();
+    soon("the cluster forms", control.formation().wait_for(|formation| formation.is_formed())).await.unwrap();
+    soon("the metadata is in sync", control.knowledge().wait_for(|knowledge| knowledge.is_whole))
+        .await
+        .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -139,17 +144,19 @@ async fn after_a_total_restart_who_is_ready_knows_its_jobs_and_labels_and_starts
     let mut spec = Jobs::spec::<Probe>(name.clone(), &Work::Listen, Count::Exactly(2)).unwrap();
     spec.requirements.selector = "crew".parse().unwrap();
     first_node.jobs().apply(spec).await.unwrap();
-    until("both run", async || first_node.jobs().job(&name).await.is_some_and(|job| job.running() == 2))
-        .await;
-    // On a machine that is busy, a worker may answer too late to be in the list.
-    let before = first("the worker lists both", async || {
+    until("both instances are running", async || {
+        first_node.jobs().job(&name).await.is_some_and(|job| job.running() == 2)
+    })
+    .await;
+    // On a busy machine, the worker may respond too late to be included in a listing.
+    let before = first("the worker lists both tasks", async || {
         let running = running(first_node).await;
         (running.len() == 2).then_some(running)
     })
     .await;
-    // A store takes all records at once: one that has the last record has all.
+    // A store writes all records atomically, so a store that has the last record has all of them.
     first_node.set_labels("the-last".parse::<NodeId>().unwrap(), crew.clone()).await.unwrap();
-    until("every store has it", async || {
+    until("every store has the last record", async || {
         nodes.iter().all(|node| {
             let stored = node.store.read("metadata").unwrap().unwrap_or_default();
             stored.windows(8).any(|bytes| bytes == b"the-last")
@@ -161,25 +168,30 @@ async fn after_a_total_restart_who_is_ready_knows_its_jobs_and_labels_and_starts
     let mut nodes = Vec::new();
     for (file, address) in files.iter().zip(&addresses) {
         let node = start(&secret, file, *address, Vec::new()).await;
-        assert_eq!(node.control.jobs().list().await[0].instances.len(), 2, "from the first moment on");
+        assert_eq!(
+            node.control.jobs().list().await[0].instances.len(),
+            2,
+            "the job should be known immediately after the start"
+        );
         nodes.push(node);
     }
     let grace = std::time::Duration::from_secs(7);
     let changed = nodes[0].control.jobs().change(&name, |spec| spec.stop_grace = grace).await.unwrap();
-    assert_eq!(changed.version, 2, "a change of what was there");
+    assert_eq!(changed.version, 2, "the change should apply to the stored job");
     join_all(nodes.iter().map(async |Stored { control, .. }| {
         ready(control).await;
         assert_eq!(control.jobs().job(&name).await.map(|job| job.instances.len()), Some(2));
         assert_eq!(control.labels_of(worker.id()).await, Some(crew.clone()));
     }))
     .await;
-    until("all know the change, and both run", async || {
+    until("all control nodes have the change, and both instances are running", async || {
         let jobs = join_all(nodes.iter().map(|node| async { node.control.jobs().job(&name).await })).await;
         jobs.iter().flatten().filter(|job| job.spec == changed && job.running() == 2).count() == 3
     })
     .await;
-    // The new supervisor asks the worker first whether they run.
-    until("they go on", async || running(&nodes[0].control).await == before).await;
+    // The new job supervisor checks with the worker whether the tasks are running, instead of restarting
+    // them.
+    until("the original tasks are still running", async || running(&nodes[0].control).await == before).await;
     worker.shutdown().await;
     join_all(nodes.iter().map(|node| node.control.shutdown())).await;
 }
@@ -192,7 +204,7 @@ async fn a_worker_keeps_its_generated_name() {
     let control = Control::builder(CLUSTER_NAME, &secret).listen("127.0.0.1:0").start().await.unwrap();
     let mut names = Vec::new();
     for _ in 0..2 {
-        let store = first("the file is free", async || FileStore::open(&file).ok()).await;
+        let store = first("the store file is unlocked", async || FileStore::open(&file).ok()).await;
         let environment = Environment::real().unwrap().with_store(store);
         let worker = Worker::builder(CLUSTER_NAME, secret.worker_credential()).environment(environment);
         let worker = worker.listen("127.0.0.1:0").discover(StaticPeers::new([control.local_addr()]));

@@ -1,4 +1,5 @@
-//! Tasks: events come in order and once, commands arrive in order, and every task ends once, with a reason.
+//! A task's events arrive once and in order, its commands arrive in order, and it ends exactly once, with a
+//! reason.
 
 use std::time::Duration;
 
@@ -8,8 +9,8 @@ use tests::{Knob, Oops, Probe, Said, Seen, What, Work, shared, soon};
 
 const WORKER: &str = "shared-w3";
 
-/// Checks that a task's entries are the numbers from 1 on, each once and in order, with its end behind them; and that the
-/// handler's own state was never lost or seen twice.
+/// Asserts that `entries` are the numbers 1 to `last`, once each and in order, followed by `end`. Also checks
+/// that the handler's state was never lost or replayed.
 fn assert_whole(entries: &[Seen], last: u64, end: &Result<String, TaskError<Oops>>) {
     let expected = (1..=last).map(|number| What::Event(Said::Number(number)));
     let expected: Vec<What> = expected.chain([What::Ended(end.clone())]).collect();
@@ -26,12 +27,12 @@ async fn events_come_in_order_and_once_and_the_output_is_there_for_all_who_ask()
         let task = shared().through(control, WORKER).start::<Probe>(Work::Count(500)).await.unwrap();
         let end = Ok("counted to 500".to_owned());
         let (first, second) =
-            soon("both get the output", async { tokio::join!(task.output(), task.output()) }).await;
+            soon("both callers get the output", async { tokio::join!(task.output(), task.output()) }).await;
         assert_eq!((first, second), (end.clone(), end.clone()));
         let entries = shared().record.wait_ended(task.id()).await;
         assert_whole(&entries, 500, &end);
-        assert!(entries.iter().all(|seen| seen.control == ways[0]), "only the owner handles events");
-        assert_eq!(soon("the output is kept", task.output()).await, end);
+        assert!(entries.iter().all(|seen| seen.control == ways[0]), "only the owner should handle events");
+        assert_eq!(soon("the output is still available", task.output()).await, end);
     }
 }
 
@@ -54,8 +55,9 @@ async fn many_tasks_at_once_keep_their_events_apart() {
 async fn commands_arrive_in_the_order_in_which_they_were_sent() {
     for control in shared().both_ways(WORKER) {
         let task = shared().through(&control, WORKER).start::<Probe>(Work::Listen).await.unwrap();
-        // All under way at one time: polled in this order, and so sent in it.
-        let replies = soon("all are answered", join_all((1..=40).map(|n| task.command(Knob::Note(n))))).await;
+        // All commands are in flight at once. They are polled, and therefore sent, in this order.
+        let replies =
+            soon("all commands get replies", join_all((1..=40).map(|n| task.command(Knob::Note(n))))).await;
         let expected: Vec<_> = (1..=40).map(Ok).collect();
         assert_eq!(replies, expected);
         assert_eq!(
@@ -88,7 +90,7 @@ async fn a_task_that_does_not_stop_is_ended_after_the_grace() {
         let task = shared().through(&control, WORKER).start::<Probe>(Work::Deaf(number)).await.unwrap();
         shared().ledger.wait_begun(number).await;
         assert_eq!(task.stop(Duration::from_millis(200)).await, Ok(()));
-        assert_eq!(soon("the task is ended", task.output()).await, Err(TaskError::Stopped));
+        assert_eq!(soon("the task is dropped", task.output()).await, Err(TaskError::Stopped));
         shared().ledger.wait_dropped(number).await;
         let entries = shared().record.wait_ended(task.id()).await;
         assert_whole(&entries, 0, &Err(TaskError::Stopped));

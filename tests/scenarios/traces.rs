@@ -1,4 +1,5 @@
-//! A call is one trace, wherever its way leads: from its caller over the worker's control node to the worker, and back with the events.
+//! A call forms one trace, from the caller through the worker's owner to the worker. The task's events belong
+//! to the same trace.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-/// A class whose handlers say which trace they are in.
+/// A job class whose handlers return their current trace context.
 struct Trip;
 
 impl JobClass for Trip {
@@ -36,7 +37,7 @@ impl JobClass for Trip {
 
 #[derive(Clone, Default)]
 struct Traveller {
-    /// How many events control nodes have handled within a trace, and without one.
+    /// The number of events that the control nodes have handled: with a trace context, then without one.
     heard: Arc<[AtomicU64; 2]>,
 }
 
@@ -74,7 +75,7 @@ impl EventHandler<Trip> for Traveller {
     }
 }
 
-/// A span, as the collector has read it.
+/// A span as decoded by the collector.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Told {
     node: String,
@@ -84,7 +85,7 @@ struct Told {
     parent: Vec<u8>,
 }
 
-/// Reads spans as their makers publish the format, by their ids.
+/// A minimal OTLP collector. It decodes spans with the official protobuf types and stores them by span ID.
 #[derive(Clone, Default)]
 struct Collector(watch::Sender<BTreeMap<Vec<u8>, Told>>);
 
@@ -101,7 +102,7 @@ impl Collector {
         (collector, address)
     }
 
-    /// One connection, with a request after the other.
+    /// Serves consecutive HTTP requests on one connection.
     async fn serve(self, stream: TcpStream) {
         let mut stream = BufReader::new(stream);
         loop {
@@ -135,7 +136,7 @@ impl Collector {
         }
     }
 
-    /// The way from a span up to what the test has begun with: node, name and kind of each.
+    /// Returns the node, name and kind of `span` and of each ancestor below [`ROOT`].
     fn way(&self, span: &[u8]) -> Vec<(String, String, SpanKind)> {
         let (spans, mut at, mut way) = (self.0.borrow(), span.to_vec(), Vec::new());
         while let Some(told) = spans.get(&at) {
@@ -160,10 +161,10 @@ fn text(attributes: &[KeyValue], key: &str) -> String {
     }
 }
 
-/// The span that the program is in.
+/// The trace ID and span ID of the application's span, which is the parent of all calls.
 const ROOT: ([u8; 16], [u8; 8]) = ([0x11; 16], [0x22; 8]);
 
-/// Two control nodes and a worker, each with a tracer of its own.
+/// Two control nodes and a worker, each with its own tracer.
 struct Stage {
     cluster: Cluster,
     collector: Collector,
@@ -175,7 +176,7 @@ const WORKER: &str = "traced-w";
 const CONTROLS: [&str; 2] = ["traced-c1", "traced-c2"];
 
 impl Stage {
-    /// Each node speaks this version of the wire.
+    /// Starts the cluster. `wire_of` returns the wire version for each node name.
     async fn start(wire_of: impl Fn(&str) -> u16) -> Self {
         let (collector, address) = Collector::start().await;
         let (mut cluster, traveller) = (Cluster::start(&[], &[]).await, Traveller::default());
@@ -202,7 +203,8 @@ impl Stage {
         Self { cluster, collector, traveller, spans }
     }
 
-    /// The worker, by the control node that does not host it.
+    /// Returns a handle to the worker through the control node that does not host it, in the trace of
+    /// [`ROOT`].
     fn worker(&self) -> WorkerHandle {
         let root = TraceParent::new(ROOT.0, ROOT.1, true).unwrap();
         self.cluster.through(&self.cluster.bystander(WORKER), WORKER).in_trace(root)
@@ -225,7 +227,8 @@ async fn a_call_over_three_nodes_is_one_trace_and_its_events_come_back_in_it() {
     assert_eq!([seen, begun].map(|trace| trace.trace_id()), [ROOT.0; 2]);
     until("the events are handled", async || stage.traveller.heard() == [2, 0]).await;
 
-    // Two events of the task, its end, and three parts of each of two calls; the question for the output has no handler.
+    // Two spans for the task's events, one for its end, and three for each of two calls. The request for the
+    // output has no handler span.
     until("the collector has the trace", async || stage.collector.0.borrow().len() == 11).await;
     let part = |node: &str, name: &str, kind| (node.to_owned(), name.to_owned(), kind);
     let call = |name| {
@@ -243,7 +246,9 @@ async fn a_call_over_three_nodes_is_one_trace_and_its_events_come_back_in_it() {
     for event in events {
         assert_eq!(stage.collector.way(&event), below(part(&owner, "event trip", SpanKind::Consumer)));
     }
-    let [ended] = &stage.collector.named("ended trip")[..] else { panic!("a task ends once") };
+    let [ended] = &stage.collector.named("ended trip")[..] else {
+        panic!("the task should end exactly once")
+    };
     assert_eq!(stage.collector.way(ended), below(part(WORKER, "ended trip", SpanKind::Internal)));
     assert!(stage.collector.0.borrow().values().all(|told| told.trace == ROOT.0));
     stage.end().await;
@@ -251,7 +256,7 @@ async fn a_call_over_three_nodes_is_one_trace_and_its_events_come_back_in_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_of_an_earlier_version_breaks_the_trace_and_nothing_else() {
-    // The caller's node cannot tell the other one, or that one cannot tell the worker.
+    // The trace context is lost either between the two control nodes, or between the owner and the worker.
     for (earlier, spans) in [(CONTROLS[0], 3), (CONTROLS[1], 3), (WORKER, 6)] {
         let stage = Stage::start(|name| if name == earlier { 4 } else { 5 }).await;
         let worker = stage.worker();
@@ -259,8 +264,9 @@ async fn a_node_of_an_earlier_version_breaks_the_trace_and_nothing_else() {
         let task = worker.start::<Trip>(()).await.unwrap();
         assert_eq!(task.output().await.unwrap(), None);
         until("the events are handled", async || stage.traveller.heard() == [0, 2]).await;
-        // What is before the break is there all the same.
-        until("the collector has its part", async || stage.collector.0.borrow().len() == spans).await;
+        // The spans before the break are still exported.
+        until("the collector has the partial trace", async || stage.collector.0.borrow().len() == spans)
+            .await;
         for span in stage.collector.0.borrow().keys() {
             assert!(stage.collector.way(span).len() <= spans / 3);
         }

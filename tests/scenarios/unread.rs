@@ -1,5 +1,5 @@
-//! What a worker tells in a type that only a format like JSON can be read as. The task ends well, and a caller that wants its output hears
-//! why it gets none.
+//! A task's output type may need a self-describing format such as JSON. The task still succeeds, and a caller
+//! that requests the output gets an error that explains the problem.
 
 use phalanx::EndSummary;
 use phalanx::prelude::*;

@@ -1,4 +1,5 @@
-//! Programs on workers publish and subscribe as those on control nodes do, whichever control node hosts the worker.
+//! Applications on workers publish and subscribe like those on control nodes, whichever control node hosts
+//! the worker.
 
 use std::time::Duration;
 
@@ -14,14 +15,14 @@ const HEAT: Topic<f32> = Topic::json("plant/+/heat");
 const NUMBERS: Topic<u32> = Topic::json("plant/numbers");
 const PICTURES: Topic<Bytes> = Topic::bytes("plant/pictures");
 
-/// Lets all workers publish and read what is below `plant`.
+/// Allows all workers to publish and subscribe to `plant/#`.
 async fn allow(control: &Control) {
     let rule = TopicRule::new(Who::AnyWorker, TopicAction::Both, "plant/#").unwrap();
     control.topics().allow(&rule).await.unwrap();
 }
 
 async fn next<T>(subscriber: &mut TopicSubscriber<T>) -> TopicMessage<T> {
-    soon("a message comes", subscriber.next()).await.expect("the node goes on")
+    soon("a message arrives", subscriber.next()).await.expect("the node is running")
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -46,7 +47,7 @@ async fn workers_and_control_nodes_share_topics_with_the_same_calls() {
         assert_eq!(next(subscriber).await.value(), Ok(22.0));
     }
     drop(ours);
-    until("the control nodes forget a subscriber that is gone", async || {
+    until("the control nodes remove the dropped subscriber", async || {
         let clients = async |name: &str| cluster.control(name).topics().mqtt_clients(None).await.len();
         clients("share-c1").await + clients("share-c2").await == 2
     })
@@ -58,9 +59,10 @@ async fn workers_and_control_nodes_share_topics_with_the_same_calls() {
 async fn a_worker_may_do_what_is_its_own_and_what_rules_allow() {
     let mut cluster = Cluster::start(&["rule-c"], &["rule-w"]).await;
     let (control, topics) = (cluster.control("rule-c"), cluster.worker("rule-w").topics());
-    let denied = soon("the publisher hears", topics.publish("plant/7/heat", &HEAT, &1.0).into_future()).await;
+    let denied =
+        soon("the publish is denied", topics.publish("plant/7/heat", &HEAT, &1.0).into_future()).await;
     assert!(matches!(denied, Err(TopicPublishError::Denied { .. })), "{denied:?}");
-    let denied = soon("the subscriber hears", topics.subscribe(&HEAT)).await.err().unwrap();
+    let denied = soon("the subscription is denied", topics.subscribe(&HEAT)).await.err().unwrap();
     assert!(matches!(denied, TopicSubscribeError::Denied { .. }), "{denied:?}");
 
     const OWN: Topic<String> = Topic::text("workers/rule-w/#");
@@ -74,16 +76,17 @@ async fn a_worker_may_do_what_is_its_own_and_what_rules_allow() {
 
     let rule = TopicRule::new(Who::Worker("rule-w".into()), TopicAction::Publish, "plant/#").unwrap();
     control.topics().allow(&rule).await.unwrap();
-    until("the rule counts", async || topics.publish("plant/7/heat", &HEAT, &1.0).await.is_ok()).await;
+    until("the rule takes effect", async || topics.publish("plant/7/heat", &HEAT, &1.0).await.is_ok()).await;
     assert!(topics.subscribe(&HEAT).await.is_err());
     soon("the worker stops", cluster.take_worker("rule-w").shutdown()).await;
     assert!(own.next().await.is_none());
     let control = cluster.control("rule-c");
-    until("nothing is kept for it", async || control.topics().mqtt_clients(None).await.is_empty()).await;
+    until("the worker's sessions are removed", async || control.topics().mqtt_clients(None).await.is_empty())
+        .await;
     cluster.shutdown().await;
 }
 
-/// Reads numbers until this one, each of which is greater than the one before. Says which they are.
+/// Reads numbers up to `last`, asserting that they strictly increase, and returns them.
 async fn read_to(subscriber: &mut TopicSubscriber<u32>, last: u32) -> Vec<u32> {
     let mut read = Vec::new();
     while read.last().is_none_or(|number| *number < last) {
@@ -94,14 +97,15 @@ async fn read_to(subscriber: &mut TopicSubscriber<u32>, last: u32) -> Vec<u32> {
     read
 }
 
-/// Publishes the numbers after this one, each once the one before is confirmed, until the worker has another control node than this one.
+/// Publishes consecutive numbers after `from`, waiting for each acknowledgement, until the worker has an
+/// owner other than `host`. Returns the last number.
 async fn publish_until_moved(worker: &Worker, from: u32, host: &str) -> u32 {
     let topics = worker.topics();
     let mut number = from;
     while worker.owner().is_none_or(|owner| owner.as_str() == host) {
         number += 1;
         let published = topics.publish("plant/numbers", &NUMBERS, &number).into_future();
-        soon("the publisher goes on", published).await.unwrap();
+        soon("the publish is acknowledged", published).await.unwrap();
     }
     number
 }
@@ -112,17 +116,18 @@ async fn nothing_is_lost_or_comes_twice_while_the_worker_goes_to_another_control
     let worker = cluster.worker("move-w").clone();
     let [host, other] = cluster.both_ways("move-w");
     allow(cluster.control(&other)).await;
-    let mut ours = first("the rule counts", async || worker.topics().subscribe(&NUMBERS).await.ok()).await;
+    let mut ours =
+        first("the rule takes effect", async || worker.topics().subscribe(&NUMBERS).await.ok()).await;
     let mut theirs = cluster.control(&other).topics().subscribe(&NUMBERS).await.unwrap();
     let leaver = cluster.take_control(&host);
     let drain = async { leaver.drain(DrainOptions::default()).await.finished().await };
     let (last, _) =
-        soon("it moves", async { tokio::join!(publish_until_moved(&worker, 0, &host), drain) }).await;
+        soon("the worker moves", async { tokio::join!(publish_until_moved(&worker, 0, &host), drain) }).await;
     worker.topics().publish("plant/numbers", &NUMBERS, &(last + 1)).await.unwrap();
     let numbers: Vec<u32> = (1..=last + 1).collect();
     assert_eq!(read_to(&mut theirs, last + 1).await, numbers);
     assert_eq!(read_to(&mut ours, last + 1).await, numbers);
-    soon("the former one goes", leaver.shutdown()).await;
+    soon("the previous owner shuts down", leaver.shutdown()).await;
     cluster.shutdown().await;
 }
 
@@ -132,7 +137,8 @@ async fn messages_flow_on_when_the_workers_control_node_is_killed() {
     let worker = cluster.worker("kill-w").clone();
     let [host, other] = cluster.both_ways("kill-w");
     allow(cluster.control(&other)).await;
-    let mut ours = first("the rule counts", async || worker.topics().subscribe(&NUMBERS).await.ok()).await;
+    let mut ours =
+        first("the rule takes effect", async || worker.topics().subscribe(&NUMBERS).await.ok()).await;
     let mut theirs = cluster.control(&other).topics().subscribe(&NUMBERS).await.unwrap();
     drop(cluster.take_control(&host));
     let last = publish_until_moved(&worker, 0, &host).await;
@@ -140,11 +146,11 @@ async fn messages_flow_on_when_the_workers_control_node_is_killed() {
     while read.last() != Some(&last) {
         read.push(next(&mut theirs).await.value().unwrap());
     }
-    // What was under way just then may come twice.
+    // A message that was in flight during the crash may arrive twice.
     read.dedup();
     assert_eq!(read, (1..=last).collect::<Vec<u32>>());
-    // Its subscriber is there again, and may have missed some.
-    until("the worker reads on", async || {
+    // The worker's subscription is restored, although it may have missed messages.
+    until("the worker receives messages again", async || {
         worker.topics().publish("plant/numbers", &NUMBERS, &u32::MAX).await.unwrap();
         timeout(Duration::from_millis(100), ours.next()).await.is_ok_and(|message| message.is_some())
     })
@@ -152,7 +158,7 @@ async fn messages_flow_on_when_the_workers_control_node_is_killed() {
     cluster.shutdown().await;
 }
 
-/// A control node and a worker, with a stretch of network between them.
+/// A control node and a worker that are connected through a relay, which can cut or slow the link.
 struct Apart {
     cluster: Cluster,
     relay: Relay,
@@ -162,7 +168,7 @@ struct Apart {
 impl Apart {
     async fn start(control: &str, worker: &str) -> Self {
         let mut config = Config::local();
-        // A link that is cut is soon lost.
+        // Use short timeouts, so that a cut link is detected quickly.
         config.endpoint.idle_timeout = Duration::from_secs(2);
         config.endpoint.worker_keep_alive_interval = Duration::from_millis(500);
         let mut cluster = Cluster::start_with(config.clone(), &[], &[]).await;
@@ -191,9 +197,12 @@ async fn what_is_published_while_the_link_is_lost_waits_for_both_ends() {
     let back = NUMBERS.at("plant/back");
     let publishes = async {
         for number in 1..=5 {
-            soon("it is confirmed in the end", here.publish("plant/back", &back, &number).into_future())
-                .await
-                .unwrap();
+            soon(
+                "the publish is eventually acknowledged",
+                here.publish("plant/back", &back, &number).into_future(),
+            )
+            .await
+            .unwrap();
         }
     };
     let meanwhile = async {
@@ -235,7 +244,7 @@ async fn behind_a_slow_link_a_subscriber_hears_what_it_has_lost_and_holds_up_no_
             break;
         }
     }
-    assert!(missed > 0 && read + missed == 80, "{read} and {missed}");
+    assert!(missed > 0 && read + missed == 80, "read {read}, missed {missed}");
     worker.shutdown().await;
     cluster.shutdown().await;
 }
@@ -248,17 +257,17 @@ async fn a_control_node_of_an_earlier_version_is_named_until_the_worker_has_anot
     cluster.formed().await;
     let topics = cluster.worker("early-w").topics();
     let refused =
-        soon("the publisher hears", topics.publish("plant/7/heat", &HEAT, &1.0).into_future()).await;
+        soon("the publish is refused", topics.publish("plant/7/heat", &HEAT, &1.0).into_future()).await;
     assert!(matches!(refused, Err(TopicPublishError::NotSupported { .. })), "{refused:?}");
-    let refused = soon("the subscriber hears", topics.subscribe(&HEAT)).await.err().unwrap();
+    let refused = soon("the subscription is refused", topics.subscribe(&HEAT)).await.err().unwrap();
     assert!(matches!(refused, TopicSubscribeError::NotSupported { .. }), "{refused:?}");
 
     cluster.add_control("early-c2").await;
     cluster.control_nodes_formed().await;
     allow(cluster.control("early-c2")).await;
-    soon("it hands the worker over", cluster.take_control("early-c1").shutdown()).await;
+    soon("the older control node hands over the worker", cluster.take_control("early-c1").shutdown()).await;
     let mut heat = None;
-    until("the next one serves topics", async || {
+    until("the new owner supports topics", async || {
         heat = topics.subscribe(&HEAT).await.ok();
         heat.is_some()
     })
@@ -284,7 +293,7 @@ async fn handlers_of_a_worker_publish_too() {
     allow(cluster.control("handler-c")).await;
     let mut heat = cluster.control("handler-c").topics().subscribe(&HEAT).await.unwrap();
     let handle = cluster.through("handler-c", "handler-w");
-    until("the rule counts", async || handle.request::<Measure>(7).await.is_ok()).await;
+    until("the rule takes effect", async || handle.request::<Measure>(7).await.is_ok()).await;
     assert_eq!(next(&mut heat).await.topic().as_str(), "plant/7/heat");
     cluster.shutdown().await;
 }

@@ -24,7 +24,7 @@ async fn labels_are_set_replaced_and_removed() {
         assert_eq!(worker.labels().await.unwrap(), "main;group=a;gpu".parse().unwrap());
         set("main;group=b").await.unwrap();
         assert_eq!(worker.labels().await.unwrap(), "main;group=b".parse().unwrap());
-        // Whoever hosts the worker now knows it too, and so does everybody who lists.
+        // The worker's current owner has the labels too, so they appear in the node list.
         until("the list shows the labels", async || {
             let listed = stage.any_client().await.nodes().await.unwrap().nodes;
             listed
@@ -46,8 +46,8 @@ async fn requests_are_answered_fail_and_panic() {
             assert_eq!(worker.request::<Story>(Question::Add(2, 40 + round)).await, Ok(42 + round));
             let failed = worker.request::<Story>(Question::Fail("no".into())).await;
             assert_eq!(failed, Err(CallError::Failed("no".into())));
-            let panicked = worker.request::<Story>(Question::Panic("the question trips".into())).await;
-            assert_eq!(panicked, Err(CallError::Aborted(Reason::Panicked("the question trips".into()))));
+            let panicked = worker.request::<Story>(Question::Panic("injected request panic".into())).await;
+            assert_eq!(panicked, Err(CallError::Aborted(Reason::Panicked("injected request panic".into()))));
             if round == 0 {
                 stage.strike(WORKER, blow).await;
             }
@@ -56,7 +56,8 @@ async fn requests_are_answered_fail_and_panic() {
     .await;
 }
 
-/// What a request is answered late survives what happens meanwhile: it begins once, and its answer comes or is in doubt.
+/// A fault occurs while a slow request is running. The request starts exactly once, and either succeeds or
+/// has an unknown outcome.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reply_may_come_later() {
     let number = std::sync::atomic::AtomicU64::new(0);
@@ -67,17 +68,24 @@ async fn a_reply_may_come_later() {
             let worker = worker.clone();
             async move { worker.request::<Story>(Question::Later(number, 2_000)).await }
         });
-        until("it has begun", async || worker.request::<Story>(Question::Begun(number)).await == Ok(1)).await;
+        until("the request has started", async || {
+            worker.request::<Story>(Question::Begun(number)).await == Ok(1)
+        })
+        .await;
         stage.strike(WORKER, blow).await;
-        let answer = soon("the answer comes", asked).await.unwrap();
+        let answer = soon("the request ends", asked).await.unwrap();
         match (blow, &answer) {
             (Blow::None | Blow::ProxyKilled, Ok(answer)) => assert_eq!(*answer, number),
-            // The silence of a cut is longer than the patience for it.
+            // A cut link takes longer to detect than the call's retry timeout.
             (Blow::ProxyKilled | Blow::LinkCut, Err(CallError::Unknown(_))) => {}
             (Blow::LinkCut, Ok(answer)) => assert_eq!(*answer, number),
             _ => panic!("{blow:?}: {answer:?}"),
         }
-        assert_eq!(worker.request::<Story>(Question::Begun(number)).await, Ok(1), "it began once");
+        assert_eq!(
+            worker.request::<Story>(Question::Begun(number)).await,
+            Ok(1),
+            "the request should start exactly once"
+        );
     })
     .await;
 }
@@ -92,7 +100,10 @@ async fn a_deadline_is_kept_and_one_that_passes_is_told() {
             let since = Instant::now();
             let late = worker.clone().with(within(100)).request::<Story>(Question::Later(2, 60_000)).await;
             assert_eq!(late, Err(CallError::Aborted(Reason::DeadlineExceeded)));
-            assert!(since.elapsed() < Duration::from_secs(20), "the deadline ends it, and not the handler");
+            assert!(
+                since.elapsed() < Duration::from_secs(20),
+                "the deadline should end the call before the handler returns"
+            );
             if round == 0 {
                 stage.strike(WORKER, blow).await;
             }
@@ -101,7 +112,7 @@ async fn a_deadline_is_kept_and_one_that_passes_is_told() {
     .await;
 }
 
-/// More than the silence after which a session is lost, on every thread that handlers have.
+/// Blocks every handler thread for longer than the heartbeat timeout.
 #[tokio::test(flavor = "multi_thread")]
 async fn handlers_that_block_for_thirty_seconds_delay_no_heartbeat_and_no_other_request() {
     let stage = Stage::start(&[WORKER]).await;
@@ -125,6 +136,10 @@ async fn handlers_that_block_for_thirty_seconds_delay_no_heartbeat_and_no_other_
     for answer in join_all(blocked).await {
         assert_eq!(answer.unwrap(), Ok(30_000));
     }
-    assert!(asked > 20, "it was asked other things all the time: {asked}");
-    assert_eq!(stage.owner(WORKER).await, (owner, generation), "the session was never lost");
+    assert!(asked > 20, "too few requests completed while the handlers were blocked: {asked}");
+    assert_eq!(
+        stage.owner(WORKER).await,
+        (owner, generation),
+        "the worker should keep its owner and generation"
+    );
 }

@@ -1,4 +1,4 @@
-//! Small data and files.
+//! The key-value store and file transfers.
 
 use std::fs;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use tests::within;
 
 use crate::{WORKER, tell};
 
-/// How long a gigabyte may take without optimisation, beside other tests.
+/// The timeout for transferring a gigabyte in a debug build while other tests run.
 const LARGE_DEADLINE: Duration = Duration::from_secs(300);
 
 #[tokio::test(flavor = "multi_thread")]
@@ -20,14 +20,18 @@ async fn data_is_put_got_and_deleted() {
         let version = data.put("key", "value").await.unwrap();
         stage.strike(WORKER, blow).await;
         let got = data.get("key").await.unwrap().unwrap();
-        assert_eq!((got.version, &got.value[..]), (version, &b"value"[..]), "it lives with the worker");
+        assert_eq!(
+            (got.version, &got.value[..]),
+            (version, &b"value"[..]),
+            "the value should survive the fault"
+        );
         assert_eq!(data.delete("key", Condition::Always).await, Ok(true));
         assert_eq!(data.get("key").await, Ok(None));
     })
     .await;
 }
 
-/// Bytes of which no two pieces are alike.
+/// Returns `length` pseudorandom bytes.
 fn content(length: usize) -> Vec<u8> {
     let mut bytes = vec![0; length];
     blake3::Hasher::new().finalize_xof().fill(&mut bytes);
@@ -41,11 +45,11 @@ async fn files(bytes: usize) {
         fs::write(&from, &content).unwrap();
         let files = FilesClient::new(stage.worker(WORKER).await);
         let put = async { files.put(&from, "data", "file").await };
-        let put = within(LARGE_DEADLINE, "it is sent", put).await.unwrap();
+        let put = within(LARGE_DEADLINE, "the upload completes", put).await.unwrap();
         assert_eq!(put.bytes, bytes as u64);
         stage.strike(WORKER, blow).await;
         assert!(fs::read(stage.served(WORKER).join("file")).unwrap() == content);
-        within(LARGE_DEADLINE, "it is got", files.get("data", "file", &back)).await.unwrap();
+        within(LARGE_DEADLINE, "the download completes", files.get("data", "file", &back)).await.unwrap();
         assert!(fs::read(&back).unwrap() == content);
         fs::remove_file(&back).unwrap();
     })
@@ -62,9 +66,9 @@ async fn a_file_of_two_megabytes_comes_back_as_it_was() {
     files(2 << 20).await;
 }
 
-/// Takes a minute or some: for whoever asks for it.
+/// Takes a minute or more, so it runs only on request.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "a gigabyte there and back, three times"]
+#[ignore = "uploads and downloads a gigabyte three times"]
 async fn a_file_of_a_gigabyte_comes_back_as_it_was() {
     files(1 << 30).await;
 }

@@ -1,5 +1,5 @@
-//! The stories that every cluster for jobs must tell, over real processes: each one in peace, with the control node killed
-//! that hosts the worker's proxy, and with the link between the two cut, all in its middle.
+//! The basic workloads of a job cluster, with one process per node. Each runs three times: without faults,
+//! with the worker's owner killed midway, and with the link to the owner cut midway.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -14,7 +14,7 @@ use stage::{Blow, Stage};
 
 const WORKER: &str = "worker-1";
 
-/// Tells a story three times.
+/// Runs `story` three times on one cluster, once with each [`Fault`], and repairs the cluster after each run.
 async fn tell(story: impl AsyncFn(&mut Stage, Blow)) {
     let mut stage = Stage::start(&[WORKER]).await;
     for blow in [Blow::None, Blow::ProxyKilled, Blow::LinkCut] {

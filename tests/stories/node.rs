@@ -1,18 +1,19 @@
-//! One node as a process.
+//! Runs one node in a separate process.
 
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-/// A running node. Killed when dropped.
+/// A node in a separate process, which is killed on drop.
 pub(crate) struct Node {
     pub(crate) address: SocketAddr,
     process: Child,
 }
 
 impl Node {
-    /// Starts one, and waits until it says where it listens. `setting` is the secret and the control nodes' addresses.
+    /// Starts a node and waits until it prints its listen address. `setting` holds the cluster secret and the
+    /// control nodes' addresses.
     pub(crate) fn start(role: &str, name: &str, reached: &str, setting: (&str, &str), folder: &Path) -> Self {
         let (secret, peers) = setting;
         let mut process = Command::new(env!("CARGO_BIN_EXE_program-node"))
@@ -24,11 +25,11 @@ impl Node {
             .unwrap();
         let mut line = String::new();
         BufReader::new(process.stdout.take().unwrap()).read_line(&mut line).unwrap();
-        let address = line.trim().parse().unwrap_or_else(|_| panic!("{name} has not started: {line:?}"));
+        let address = line.trim().parse().unwrap_or_else(|_| panic!("{name} did not start: {line:?}"));
         Self { address, process }
     }
 
-    /// Kills it without a word.
+    /// Kills the node's process abruptly and waits for it to exit.
     pub(crate) fn kill(&mut self) {
         self.process.kill().unwrap();
         self.process.wait().unwrap();

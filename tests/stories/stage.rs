@@ -1,4 +1,5 @@
-//! A cluster of processes: three control nodes, each behind a stretch of network that can be cut, and workers.
+//! A cluster with one process per node: workers, and three control nodes that are each behind a relay that
+//! can cut links.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -11,14 +12,14 @@ use crate::node::Node;
 
 const CONTROLS: [&str; 3] = ["control-1", "control-2", "control-3"];
 
-/// What befalls a story in its middle.
+/// The fault that is injected midway through a test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Blow {
-    /// Nothing.
+    /// No fault is injected.
     None,
-    /// The control node that hosts the worker's proxy is killed.
+    /// The worker's owner is killed.
     ProxyKilled,
-    /// Nothing gets through between the worker and that control node.
+    /// All traffic between the worker and its owner is dropped.
     LinkCut,
 }
 
@@ -69,22 +70,23 @@ impl Stage {
         self.workers.insert(name.to_owned(), node);
     }
 
-    /// The folder whose files a worker serves.
+    /// Returns the directory that the worker exports for file transfers.
     pub(crate) fn served(&self, worker: &str) -> PathBuf {
         self.folder.path().join(worker)
     }
 
-    /// A folder of the test's own.
+    /// Returns the directory for the test's own files.
     pub(crate) fn local(&self) -> &Path {
         self.folder.path()
     }
 
     pub(crate) async fn client(&self, control: &str) -> Client {
         let path = self.folder.path().join(format!("{control}.sock"));
-        first("a control node answers", async || Client::connect_socket(&path).await.ok()).await
+        first("the control node accepts a connection", async || Client::connect_socket(&path).await.ok())
+            .await
     }
 
-    /// Of a control node that runs.
+    /// Returns a client for any running control node.
     pub(crate) async fn any_client(&self) -> Client {
         self.client(self.controls.keys().next().unwrap()).await
     }
@@ -93,9 +95,9 @@ impl Stage {
         self.client(control).await.nodes().await.ok()
     }
 
-    /// Who hosts a worker's proxy, and under which boot of the worker, as a control node that runs says.
+    /// Returns the worker's owner and the worker's generation, as listed by a running control node.
     pub(crate) async fn owner(&self, worker: &str) -> (String, Generation) {
-        first("somebody hosts the worker", async || {
+        first("the worker has an owner", async || {
             let nodes = self.any_client().await.nodes().await.ok()?.nodes;
             let node = nodes.into_iter().find(|node| node.node.as_str() == worker)?;
             Some((node.owner.to_string(), node.generation))
@@ -103,7 +105,8 @@ impl Stage {
         .await
     }
 
-    /// The worker, by a control node that does not host it and that no blow for it hits.
+    /// Returns a handle to the worker through a control node that is not its owner, so that faults do not
+    /// affect the caller.
     pub(crate) async fn worker(&self, name: &str) -> WorkerHandle {
         let (owner, _) = self.owner(name).await;
         let bystander = self.controls.keys().find(|control| **control != owner).unwrap();
@@ -111,7 +114,7 @@ impl Stage {
         calls.worker(NodeId::new(name).unwrap())
     }
 
-    /// Strikes, and waits until it is over for the worker: somebody else hosts it.
+    /// Injects a fault, and waits until the worker has failed over to another control node.
     pub(crate) async fn strike(&mut self, worker: &str, blow: Blow) {
         let (owner, _) = self.owner(worker).await;
         match blow {
@@ -124,11 +127,11 @@ impl Stage {
         }
         until("another control node hosts the worker", async || self.owner(worker).await.0 != owner).await;
         if blow == Blow::LinkCut {
-            soon("the former one has noticed", self.noticed(&owner, worker)).await;
+            soon("the previous owner reports the worker as disconnected", self.noticed(&owner, worker)).await;
         }
     }
 
-    /// Returns when a control node has told that a worker is lost to it.
+    /// Waits until `control` has emitted the event that `worker` is disconnected.
     async fn noticed(&self, control: &str, worker: &str) {
         let mut events = self.client(control).await.events(Some(0)).await.unwrap();
         while let Some(told) = events.next().await.unwrap() {
@@ -141,11 +144,11 @@ impl Stage {
         }
     }
 
-    /// Whether a control node that runs has told something.
+    /// Returns whether any running control node has emitted an event that matches `predicate`.
     pub(crate) async fn is_told(&self, what: impl Fn(&EventKind) -> bool) -> bool {
         for name in self.controls.keys() {
             let mut events = self.client(name).await.events(Some(0)).await.unwrap();
-            // What is remembered comes first, and then the word that it has come.
+            // The stream replays past events, followed by a marker that ends this loop.
             while let Some(Told::Event(event)) = events.next().await.unwrap() {
                 if what(&event.kind) {
                     return true;
@@ -155,7 +158,7 @@ impl Stage {
         false
     }
 
-    /// Repairs what was struck.
+    /// Restores all links, restarts killed control nodes, and waits for the cluster to settle.
     pub(crate) async fn mend(&mut self) {
         for relay in self.relays.values() {
             relay.mend();
@@ -168,9 +171,9 @@ impl Stage {
         self.settled().await;
     }
 
-    /// Waits until every control node sees everybody, and every worker that runs is ready.
+    /// Waits until every control node responds and lists every node as connected.
     pub(crate) async fn settled(&self) {
-        until("everybody is there", async || {
+        until("all nodes are connected", async || {
             for name in CONTROLS {
                 let Some(nodes) = self.nodes(name).await else { return false };
                 let ready = nodes.nodes.iter().filter(|node| node.status != NodeStatus::NotConnected);

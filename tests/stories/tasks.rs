@@ -1,4 +1,4 @@
-//! Tasks, and the states of a worker.
+//! Tasks and worker states.
 
 use std::time::Duration;
 
@@ -16,20 +16,20 @@ async fn a_task_is_told_things_and_a_dead_one_is_not() {
         let task = worker.start::<Story>(Plot::Listen).await.unwrap();
         assert_eq!(task.command(2).await.unwrap().0, 2);
         stage.strike(WORKER, blow).await;
-        assert_eq!(task.command(3).await.unwrap().0, 5, "it is the same task");
+        assert_eq!(task.command(3).await.unwrap().0, 5, "the task should keep its state across the fault");
         task.stop(Duration::ZERO).await.unwrap();
-        let end = soon("it ends", task.output()).await.unwrap_err();
+        let end = soon("the task ends", task.output()).await.unwrap_err();
         assert!(matches!(end, TaskError::Stopped | TaskError::Failed(_)), "{end:?}");
         let late = task.command(4).await.unwrap_err();
         assert!(matches!(late.reason(), Some(Reason::TaskEnded)), "{late:?}");
 
-        let task = worker.start::<Story>(Plot::Panic("the plot trips".into())).await.unwrap();
-        let end = soon("it ends", task.output()).await;
-        assert_eq!(end, Err(TaskError::Aborted(Reason::Panicked("the plot trips".into()))));
+        let task = worker.start::<Story>(Plot::Panic("injected task panic".into())).await.unwrap();
+        let end = soon("the task ends", task.output()).await;
+        assert_eq!(end, Err(TaskError::Aborted(Reason::Panicked("injected task panic".into()))));
         let details = worker.task_details(task.id()).await.unwrap().unwrap();
         assert!(
-            details.end.unwrap().to_string().contains("the plot trips"),
-            "the reason of the crash is kept"
+            details.end.unwrap().to_string().contains("injected task panic"),
+            "the task details should contain the panic message"
         );
     })
     .await;
@@ -48,16 +48,17 @@ async fn that_a_task_has_started_and_how_it_ended_is_told_by_itself() {
     tell(async |stage, blow| {
         let worker = stage.worker(WORKER).await;
         let task = worker.start::<Story>(Plot::Listen).await.unwrap();
-        until("the start is told", async || stage.is_told(|kind| is_start(kind, task.id())).await).await;
+        until("the start event is emitted", async || stage.is_told(|kind| is_start(kind, task.id())).await)
+            .await;
         stage.strike(WORKER, blow).await;
         task.kill().await.unwrap();
-        assert_eq!(soon("it ends", task.output()).await, Err(TaskError::Killed));
+        assert_eq!(soon("the task ends", task.output()).await, Err(TaskError::Killed));
         let killed = |kind: &EventKind| is_end(kind, task.id(), TaskState::Killed);
-        until("the end is told", async || stage.is_told(killed).await).await;
+        until("the kill event is emitted", async || stage.is_told(killed).await).await;
 
-        let task = worker.start::<Story>(Plot::Panic("the plot trips".into())).await.unwrap();
+        let task = worker.start::<Story>(Plot::Panic("injected task panic".into())).await.unwrap();
         let failed = |kind: &EventKind| is_end(kind, task.id(), TaskState::Failed);
-        until("the crash is told", async || stage.is_told(failed).await).await;
+        until("the failure event is emitted", async || stage.is_told(failed).await).await;
     })
     .await;
 }
@@ -70,13 +71,21 @@ async fn a_worker_stands_by_stops_and_is_ready_again() {
         assert_eq!(worker.standby().await, Ok(NodeStatus::Standby));
         let refused = worker.start::<Story>(Plot::Listen).await.map(drop);
         assert_eq!(refused, Err(CallError::NotExecuted(Reason::NotReady(NodeStatus::Standby))));
-        assert_eq!(task.command(7).await, Ok((7, Some(NodeStatus::Standby))), "tasks hear of it and go on");
+        assert_eq!(
+            task.command(7).await,
+            Ok((7, Some(NodeStatus::Standby))),
+            "the task should see the standby state and keep running"
+        );
         stage.strike(WORKER, blow).await;
 
         assert_eq!(worker.stop_tasks(Duration::from_secs(10)).await, Ok(NodeStatus::Stopping));
         let end = soon("the task ends", task.output()).await;
-        assert_eq!(end, Err(TaskError::Failed("stopped at 7".into())), "tasks are told");
-        until("it has stopped", async || worker.status().await == Ok(NodeStatus::Stopped)).await;
+        assert_eq!(
+            end,
+            Err(TaskError::Failed("stopped at 7".into())),
+            "the task should receive the stop signal"
+        );
+        until("the worker has stopped", async || worker.status().await == Ok(NodeStatus::Stopped)).await;
         assert_eq!(worker.take_tasks().await, Ok(NodeStatus::Ready));
         let task = worker.start::<Story>(Plot::Listen).await.unwrap();
         assert_eq!(task.command(0).await.unwrap().0, 0);
@@ -87,7 +96,7 @@ async fn a_worker_stands_by_stops_and_is_ready_again() {
 const CALLERS: usize = 8;
 const CYCLES: usize = 50;
 
-/// Starts and stops tasks, as many callers at once; a blow comes in their middle.
+/// Concurrent callers start and stop tasks while a fault is injected.
 #[tokio::test(flavor = "multi_thread")]
 async fn eight_callers_start_and_stop_fifty_tasks_each() {
     tell(async |stage: &mut Stage, blow: Blow| {
@@ -98,7 +107,8 @@ async fn eight_callers_start_and_stop_fifty_tasks_each() {
                 tokio::spawn(async move {
                     let mut stopped = 0;
                     while stopped < CYCLES {
-                        // What is in doubt because of a blow may run: it is stopped below.
+                        // A start with an unknown outcome may have left a task running. Such tasks are
+                        // stopped below.
                         let Ok(task) = worker.start::<Story>(Plot::Listen).await else { continue };
                         while task.stop(Duration::from_secs(5)).await.is_err() {}
                         task.output().await.unwrap_err();
@@ -109,13 +119,13 @@ async fn eight_callers_start_and_stop_fifty_tasks_each() {
             .collect();
         stage.strike(WORKER, blow).await;
         for caller in callers {
-            soon("a caller has done its cycles", caller).await.unwrap();
+            soon("the caller finishes its cycles", caller).await.unwrap();
         }
         for left in worker.tasks().await.unwrap() {
-            assert_ne!(blow, Blow::None, "nothing is in doubt in peace: {left:?}");
+            assert_ne!(blow, Blow::None, "no task should remain without a fault: {left:?}");
         }
         worker.stop_tasks(Duration::ZERO).await.unwrap();
-        until("nothing runs", async || worker.tasks().await.is_ok_and(|tasks| tasks.is_empty())).await;
+        until("no task is running", async || worker.tasks().await.is_ok_and(|tasks| tasks.is_empty())).await;
         assert_eq!(worker.take_tasks().await, Ok(NodeStatus::Ready));
     })
     .await;

@@ -1,4 +1,5 @@
-//! Nothing outside of a root is read or written, whatever is asked for and whatever is swapped meanwhile.
+//! The file driver never reads or writes outside a root, whatever path is requested and even if entries are
+//! swapped concurrently.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -43,13 +44,13 @@ async fn names_that_lead_out_are_refused() {
         &long,
         &deep,
     ] {
-        let sent = soon("it is refused", client.put(served.local("from"), "data", path)).await;
+        let sent = soon("the upload is refused", client.put(served.local("from"), "data", path)).await;
         assert!(matches!(sent, Err(FilesClientError::Worker(FilesError::Path { .. }))), "{path:?}: {sent:?}");
-        let got = soon("it is refused", client.get("data", path, served.local("back"))).await;
+        let got = soon("the download is refused", client.get("data", path, served.local("back"))).await;
         assert!(matches!(got, Err(FilesClientError::Worker(FilesError::Path { .. }))), "{path:?}: {got:?}");
     }
     for root in ["..", "", "data/..", "/", "data\0"] {
-        let sent = soon("it is refused", client.put(served.local("from"), root, "f")).await;
+        let sent = soon("the upload is refused", client.put(served.local("from"), root, "f")).await;
         assert!(
             matches!(sent, Err(FilesClientError::Worker(FilesError::NoSuchRoot { .. }))),
             "{root:?}: {sent:?}"
@@ -78,26 +79,26 @@ async fn lists_that_lead_out_are_refused() {
             bytes.extend(serialised(entry));
         }
         task.send_bytes(bytes).await.unwrap();
-        let end = soon("it is refused", task.output()).await;
+        let end = soon("the upload is refused", task.output()).await;
         let refused =
             matches!(end, Err(TaskError::Failed(FilesError::Path { .. } | FilesError::List { .. })));
         assert!(refused, "{path:?}: {end:?}");
-        // A single file is named by the call alone.
+        // A single file's path comes only from the call, so its entry must not have one.
         let task = worker.start::<Files>(put(Announced::File(file(path)))).await.unwrap();
-        let end = soon("it is refused", task.output()).await;
+        let end = soon("the upload is refused", task.output()).await;
         assert!(matches!(end, Err(TaskError::Failed(FilesError::List { .. }))), "{path:?}: {end:?}");
     }
-    // A list of more entries than it has bytes for allocates nothing.
+    // A list that claims more entries than it has bytes for must not cause an allocation.
     let put = FilesTask::Put { root: "data".into(), path: "to".into(), what: Announced::Folder };
     let task = worker.start::<Files>(put).await.unwrap();
     task.send_bytes(vec![0xff, 0xff, 0xff, 0xff, 0x0f]).await.unwrap();
-    let end = soon("it is refused", task.output()).await;
+    let end = soon("the upload is refused", task.output()).await;
     assert!(matches!(end, Err(TaskError::Failed(FilesError::TooMany { .. }))), "{end:?}");
     assert_eq!(tree(served.temp.path()), before);
     served.cluster.shutdown().await;
 }
 
-/// An entry as it travels.
+/// Encodes an entry in its wire format.
 fn serialised(entry: &Entry) -> Vec<u8> {
     let text = |text: &str| -> Vec<u8> {
         let length = u8::try_from(text.len()).unwrap();
@@ -134,31 +135,31 @@ async fn links_are_not_followed() {
     symlink("d", served.served("inside")).unwrap();
 
     for path in ["out/secret", "out", "file", "d/file", "d", "", "inside", "inside/x", "out/none"] {
-        let got = soon("it is refused", client.get("data", path, served.local("back"))).await;
+        let got = soon("the download is refused", client.get("data", path, served.local("back"))).await;
         assert!(
             matches!(got, Err(FilesClientError::Worker(FilesError::SymbolicLink { .. }))),
             "{path:?}: {got:?}"
         );
     }
     for (from, path) in [("from", "out/new"), ("from", "inside/new"), ("folder", "out"), ("folder", "file")] {
-        let sent = soon("it is refused", client.put(served.local(from), "data", path)).await;
+        let sent = soon("the upload is refused", client.put(served.local(from), "data", path)).await;
         assert!(
             matches!(sent, Err(FilesClientError::Worker(FilesError::SymbolicLink { .. }))),
             "{path:?}: {sent:?}"
         );
     }
-    // A file takes the place of a link, not of what the link points to.
-    soon("it is sent", client.put(served.local("from"), "data", "file")).await.unwrap();
+    // An uploaded file replaces the symlink, not its target.
+    soon("the upload completes", client.put(served.local("from"), "data", "file")).await.unwrap();
     assert_eq!(fs::read(served.served("file")).unwrap(), b"new");
-    // Neither does a hard link let anybody write what is outside.
+    // A hard link does not allow writing outside the root either.
     fs::hard_link(outside.join("secret"), served.served("hard")).unwrap();
-    soon("it is sent", client.put(served.local("from"), "data", "hard")).await.unwrap();
+    soon("the upload completes", client.put(served.local("from"), "data", "hard")).await.unwrap();
     assert_eq!(fs::read(outside.join("secret")).unwrap(), b"secret");
     assert_eq!(fs::read_dir(&outside).unwrap().count(), 1);
     served.cluster.shutdown().await;
 }
 
-/// Swaps a folder and a link to the outside for each other, until told to stop.
+/// Repeatedly swaps a directory with a symlink that points outside the root, until `stop` is set.
 #[cfg(target_os = "linux")]
 fn swap(place: &Path, link: &Path, stop: &AtomicBool) {
     use rustix::fs::{CWD, RenameFlags, renameat_with};
@@ -189,14 +190,14 @@ async fn a_link_that_is_swapped_in_leads_nowhere() {
     let (mut arrived, mut refused) = (0, 0);
     for number in 0..60 {
         let path = format!("d/f{number}");
-        match soon("it is sent or refused", client.put(&from, "data", &path)).await {
+        match soon("the upload completes or is refused", client.put(&from, "data", &path)).await {
             Ok(_) => arrived += 1,
             Err(_) => refused += 1,
         }
         let back = served.local("back");
-        match soon("it is got or refused", client.get("data", "d/f", &back)).await {
+        match soon("the download completes or is refused", client.get("data", "d/f", &back)).await {
             Ok(_) => {
-                assert_eq!(fs::read(&back).unwrap(), b"new", "nothing of the outside is read");
+                assert_eq!(fs::read(&back).unwrap(), b"new", "no file outside the root should be read");
                 arrived += 1;
             }
             Err(_) => refused += 1,
@@ -204,7 +205,10 @@ async fn a_link_that_is_swapped_in_leads_nowhere() {
     }
     stop.store(true, Ordering::Relaxed);
     swapping.join().unwrap();
-    assert_eq!(fs::read_dir(&outside).unwrap().count(), 1, "nothing is written outside");
-    assert!(arrived > 0 && refused > 0, "the race is on: {arrived} arrived, {refused} were refused");
+    assert_eq!(fs::read_dir(&outside).unwrap().count(), 1, "no file outside the root should be written");
+    assert!(
+        arrived > 0 && refused > 0,
+        "the race should have both outcomes: {arrived} arrived, {refused} were refused"
+    );
     served.cluster.shutdown().await;
 }

@@ -1,4 +1,5 @@
-//! One file or folder to many workers: read once, and nobody is stopped by another one.
+//! Uploading a file or directory to many workers reads the source once, and one slow or dead worker does not
+//! block the others.
 
 use std::fs;
 use std::path::PathBuf;
@@ -19,7 +20,7 @@ use super::{MEGABYTE, content, make_folder, tree, write};
 
 const LENGTH: usize = 24 * MEGABYTE;
 
-/// A cluster whose workers have a folder each.
+/// A cluster in which each worker exports its own directory.
 struct Many {
     cluster: Cluster,
     temp: TempDir,
@@ -60,18 +61,22 @@ async fn what_goes_to_many_is_read_once_and_comes_whole() {
     let many = Many::start("many", 6).await;
     let bytes = content("many", LENGTH);
     write(&many.local("from"), &bytes, 0o640);
-    // One of them has half of it.
+    // One worker already has half of the file.
     let (client, reached) = at(&FilesClient::new(many.workers().remove(2)), LENGTH as u64 / 2);
     drop_at(client.put(many.local("from"), "data", "to"), &reached).await;
 
-    // They wait for each other for as long as it takes, so that all of them keep up.
+    // With no lag limit, the transfers wait for each other and no worker falls behind.
     let fan_out = FanOut::new(many.workers()).lag_max(Duration::MAX);
-    let sent = soon("all have it", fan_out.put(many.local("from"), "data", "to")).await.unwrap();
+    let sent =
+        soon("all workers receive the file", fan_out.put(many.local("from"), "data", "to")).await.unwrap();
     assert_eq!(sent.results.len(), 6);
     for (name, result) in &sent.results {
         let receipt = result.as_ref().unwrap();
         assert_eq!((receipt.bytes, receipt.blake3), (LENGTH as u64, *blake3::hash(&bytes).as_bytes()));
-        assert!(receipt.resumed_bytes > 0 || name.as_str() != "many-w2", "it had half of it: {receipt:?}");
+        assert!(
+            receipt.resumed_bytes > 0 || name.as_str() != "many-w2",
+            "many-w2 should resume its partial upload: {receipt:?}"
+        );
         assert!(fs::read(many.local(name.as_str()).join("to")).unwrap() == bytes, "{name}");
     }
     assert_eq!(sent.bytes_read, LENGTH as u64);
@@ -88,7 +93,8 @@ async fn what_goes_to_many_is_read_once_and_comes_whole() {
             told.lock().unwrap().insert(worker.clone(), progress);
         }
     });
-    let sent = soon("all have it", fan_out.put(&folder, "data", "folder")).await.unwrap();
+    let sent =
+        soon("all workers receive the directory", fan_out.put(&folder, "data", "folder")).await.unwrap();
     let total = (0..200).map(|number| number * 97).sum::<usize>() as u64;
     assert!(sent.results.values().all(|result| result.as_ref().is_ok_and(|receipt| receipt.files == 200)));
     assert_eq!(sent.bytes_read, total);
@@ -100,7 +106,7 @@ async fn what_goes_to_many_is_read_once_and_comes_whole() {
     many.cluster.shutdown().await;
 }
 
-/// Takes the first content that comes and reads no further; later ones it takes as it should.
+/// A file handler whose first upload stalls after one chunk. Later uploads are handled normally.
 struct Stalling {
     server: FileServer,
     has_stalled: AtomicBool,
@@ -120,7 +126,7 @@ impl JobHandler<Files> for Stalling {
         }
         let mut transfer = cx.transfer().await.ok_or(FilesError::Interrupted)?;
         transfer.next().await;
-        // Until the stop that never comes: what was not taken waits at the other end.
+        // Stall until the task is stopped. The unread data backs up at the sender.
         while !matches!(cx.recv().await, Some(Signal::Stop { .. }) | None) {}
         drop(transfer);
         Err(FilesError::Interrupted)
@@ -140,12 +146,12 @@ async fn one_that_stalls_is_sent_the_rest_for_itself() {
     many.names.push("stall-s".to_owned());
 
     let fan_out = FanOut::new(many.workers()).lag_max(Duration::from_millis(300));
-    let sent = soon("it is over", fan_out.put(many.local("from"), "data", "to")).await.unwrap();
+    let sent = soon("the fan-out finishes", fan_out.put(many.local("from"), "data", "to")).await.unwrap();
     for (name, result) in &sent.results {
         assert_eq!(result.as_ref().unwrap().bytes, LENGTH as u64, "{name}");
         assert!(fs::read(many.local(name.as_str()).join("to")).unwrap() == bytes, "{name}");
     }
-    assert!(sent.bytes_read > LENGTH as u64, "what it did not take was read again");
+    assert!(sent.bytes_read > LENGTH as u64, "the data for the stalled worker should be read again");
     many.cluster.shutdown().await;
 }
 
@@ -158,12 +164,12 @@ async fn one_that_is_dead_stops_nobody() {
     drop(many.cluster.take_worker("dead-w1"));
     let fan_out = FanOut::new(workers).patience(Duration::from_secs(2));
     let sending = tokio::spawn(async move { fan_out.put(from, "data", "to").await });
-    until("the others have it", async || {
+    until("the live workers receive the file", async || {
         let arrived = |name: &str| fs::read(many.local(name).join("to")).is_ok_and(|found| found == bytes);
         arrived("dead-w0") && arrived("dead-w2")
     })
     .await;
-    let sent = soon("the dead one is given up", sending).await.unwrap().unwrap();
+    let sent = soon("the upload to the dead worker times out", sending).await.unwrap().unwrap();
     for (name, result) in &sent.results {
         assert_eq!(result.is_ok(), name.as_str() != "dead-w1", "{name}: {result:?}");
     }

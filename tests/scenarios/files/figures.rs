@@ -1,4 +1,5 @@
-//! How fast files go, and what small requests beside them wait: figures for whoever changes this, not promises.
+//! Measures file throughput and the latency of concurrent small requests. The numbers are for developers, and
+//! are not asserted.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,7 +10,8 @@ use tokio::time::Instant;
 
 use super::{MEGABYTE, Served, content, make_folder, tree, write};
 
-/// Asks one small thing after the other, and says how long the slowest hundredth took.
+/// Sends small requests one at a time until `stop` is set. Returns their count, median latency and
+/// 99th-percentile latency.
 async fn p99_beside(served: &Served, stop: Arc<AtomicBool>) -> (usize, Duration, Duration) {
     let worker = served.cluster.through(&served.cluster.bystander(&served.worker), &served.worker);
     let mut times = Vec::new();
@@ -34,13 +36,13 @@ macro_rules! measured {
                 println!("{}: {:.1} MiB/s, {seconds:.2} s", $what, $bytes as f64 / MEGABYTE as f64 / seconds);
                 stop.store(true, Ordering::Relaxed);
             },
-            p99_beside(&$served, stop.clone())
+            measure_latency(&$served, stop.clone())
         );
-        println!("    {count} small requests beside it: median {median:?}, p99 {p99:?}");
+        println!("    {count} concurrent small requests: median {median:?}, p99 {p99:?}");
     }};
 }
 
-/// The most memory that this process has had, in mebibytes.
+/// Returns the peak resident memory of this process in MiB.
 fn memory_mebibytes_max() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
@@ -62,7 +64,7 @@ async fn a_gigabyte_there_and_back() {
     let client = served.client();
     measured!(served, "put", length, client.put(&from, "data", "f"));
     measured!(served, "get", length, client.get("data", "f", &back));
-    println!("{before} MiB of memory at most before it, {} after", memory_mebibytes_max());
+    println!("peak memory: {before} MiB before, {} MiB after", memory_mebibytes_max());
     let mut hasher = blake3::Hasher::new();
     hasher.update_reader(std::fs::File::open(&back).unwrap()).unwrap();
     assert_eq!(hasher.finalize(), hash);

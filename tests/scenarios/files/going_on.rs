@@ -1,4 +1,5 @@
-//! What breaks off goes on from what has arrived, and a full disk changes nothing.
+//! An interrupted transfer resumes from the data that has arrived, and a full disk leaves the destination
+//! unchanged.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,7 +17,7 @@ use tokio::sync::Notify;
 
 use super::{MEGABYTE, Served, content, make_folder, tree, write};
 
-/// Tells when a call has come so far.
+/// Returns a copy of `client` and a `Notify` that fires once a transfer has reached `bytes`.
 pub(super) fn at(client: &FilesClient, bytes: u64) -> (FilesClient, Arc<Notify>) {
     let (reached, told) = (Arc::new(Notify::new()), AtomicBool::new(false));
     let notify = reached.clone();
@@ -28,13 +29,13 @@ pub(super) fn at(client: &FilesClient, bytes: u64) -> (FilesClient, Arc<Notify>)
     (client, reached)
 }
 
-/// Polls a call until it has come so far, and drops it.
+/// Polls a transfer until `reached` fires, and then drops it.
 pub(super) async fn drop_at(call: impl Future<Output = Result<Receipt, FilesClientError>>, reached: &Notify) {
-    soon("the call gets so far", async {
+    soon("the transfer reaches the offset", async {
         tokio::select! {
             biased;
             () = reached.notified() => {}
-            ended = call => panic!("it has ended before: {ended:?}"),
+            ended = call => panic!("the transfer ended too early: {ended:?}"),
         }
     })
     .await;
@@ -42,7 +43,8 @@ pub(super) async fn drop_at(call: impl Future<Output = Result<Receipt, FilesClie
 
 const HALF: u64 = 16 << 20;
 
-/// What is on the way at most: a window on each of two links, what waits at the worker, and a chunk or two here and there.
+/// An upper bound on the bytes in flight: a window on each of two links, the worker's queue, and a few
+/// chunks.
 const WINDOW: u64 = 6 << 20;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -54,12 +56,12 @@ async fn a_call_goes_on_where_one_before_was_dropped() {
 
     let (client, reached) = at(&served.client(), HALF);
     drop_at(client.put(&from, "data", "f"), &reached).await;
-    assert!(!served.served("f").exists(), "nothing happens at the destination before all is there");
-    let put = soon("it is sent", served.client().put(&from, "data", "f")).await.unwrap();
+    assert!(!served.served("f").exists(), "the destination should not exist before the upload completes");
+    let put = soon("the upload completes", served.client().put(&from, "data", "f")).await.unwrap();
     let rest = put.bytes - HALF;
     assert!(
         put.bytes - put.resumed_bytes <= rest + WINDOW,
-        "no more is sent again than was on the way: {put:?}"
+        "only data that was in flight should be resent: {put:?}"
     );
     assert!(put.resumed_bytes < put.bytes);
     assert!(fs::read(served.served("f")).unwrap() == bytes);
@@ -67,8 +69,11 @@ async fn a_call_goes_on_where_one_before_was_dropped() {
     let (client, reached) = at(&served.client(), HALF);
     drop_at(client.get("data", "f", &back), &reached).await;
     assert!(!back.exists());
-    let got = soon("it is got", served.client().get("data", "f", &back)).await.unwrap();
-    assert!(got.resumed_bytes >= HALF && got.resumed_bytes < got.bytes, "what was told is there: {got:?}");
+    let got = soon("the download completes", served.client().get("data", "f", &back)).await.unwrap();
+    assert!(
+        got.resumed_bytes >= HALF && got.resumed_bytes < got.bytes,
+        "the download should resume from the reported progress: {got:?}"
+    );
     assert!(fs::read(&back).unwrap() == bytes);
     served.assert_clean();
     served.cluster.shutdown().await;
@@ -86,35 +91,36 @@ async fn what_does_not_fit_what_has_arrived_begins_anew() {
     };
     let (client, reached) = at(&served.client(), 4 << 20);
     drop_at(client.put(&from, "data", "f"), &reached).await;
-    // Somebody has written into what has arrived, while nobody was at it.
+    // Corrupt the partial file while no transfer is running.
     let file = staged(&served.served(""));
-    tests::until("the worker lets go", async || spoil(&file)).await;
-    let put = soon("it is sent", served.client().put(&from, "data", "f")).await.unwrap();
+    tests::until("the worker's partial file has data to corrupt", async || spoil(&file)).await;
+    let put = soon("the upload completes", served.client().put(&from, "data", "f")).await.unwrap();
     assert_eq!(put.resumed_bytes, 0);
     assert!(fs::read(served.served("f")).unwrap() == bytes);
 
     let (client, reached) = at(&served.client(), 4 << 20);
     drop_at(client.get("data", "f", &back), &reached).await;
-    tests::until("this node lets go", async || spoil(&staged(served.temp.path()))).await;
-    let got = soon("it is got", served.client().get("data", "f", &back)).await.unwrap();
+    tests::until("the local partial file has data to corrupt", async || spoil(&staged(served.temp.path())))
+        .await;
+    let got = soon("the download completes", served.client().get("data", "f", &back)).await.unwrap();
     assert_eq!(got.resumed_bytes, 0);
 
-    // A source that has changed is not mixed with what has arrived of it.
+    // If the source has changed, the partial data from the old version is discarded.
     let (client, reached) = at(&served.client(), 4 << 20);
     let other = served.local("other");
     drop_at(client.get("data", "f", &other), &reached).await;
     let changed = content("changed", 8 * MEGABYTE);
     write(&served.served("f"), &changed, 0o644);
-    let got = soon("it is got", served.client().get("data", "f", &other)).await.unwrap();
+    let got = soon("the download completes", served.client().get("data", "f", &other)).await.unwrap();
     assert_eq!(got.resumed_bytes, 0);
     assert!(fs::read(&other).unwrap() == changed);
     served.cluster.shutdown().await;
 }
 
-/// Changes the first byte of a file, once it has at least one.
+/// Flips the first byte of a file. Returns `false` if the file is missing or empty.
 fn spoil(path: &Path) -> bool {
     use std::os::unix::fs::FileExt;
-    // Much may have been sent before the first of it is written down.
+    // The sender can be far ahead before the first byte reaches the disk.
     let Ok(file) = fs::OpenOptions::new().read(true).write(true).open(path) else { return false };
     let mut first = [0];
     if file.read_exact_at(&mut first, 0).is_err() {
@@ -140,10 +146,10 @@ async fn calls_go_on_when_the_owner_of_the_worker_is_lost() {
                 _ => client.get("data", "there", &back).await,
             }
         });
-        soon("the call gets so far", reached.notified()).await;
+        soon("the transfer reaches the offset", reached.notified()).await;
         assert!(!calling.is_finished());
         drop(served.cluster.take_control(&owner));
-        let receipt = soon("the call goes on", calling).await.unwrap().unwrap();
+        let receipt = soon("the transfer resumes and completes", calling).await.unwrap().unwrap();
         assert_eq!(receipt.bytes, bytes.len() as u64);
         let arrived = if direction == "sent" { served.served("f") } else { served.local("back") };
         assert!(fs::read(arrived).unwrap() == bytes);
@@ -152,7 +158,8 @@ async fn calls_go_on_when_the_owner_of_the_worker_is_lost() {
     }
 }
 
-/// Takes everything, and lets go of the transfer before it can say so: as when the control node that carries that word has left.
+/// A file handler that reads all data, but drops the transfer without acknowledging it. This simulates the
+/// control node that carries the acknowledgement leaving.
 struct Terse {
     bytes: usize,
     started: Arc<AtomicU32>,
@@ -173,7 +180,7 @@ impl JobHandler<Files> for Terse {
                 Some(transfer) = cx.transfer() => break transfer,
             }
         };
-        // Behind the bytes comes their hash.
+        // The data is followed by its 32-byte hash.
         let mut left = self.bytes + 32;
         while left > 0 {
             let chunk = transfer.next().await.transpose().map_err(|_| FilesError::Interrupted)?;
@@ -193,7 +200,7 @@ async fn what_has_arrived_is_not_sent_again_when_the_word_about_it_is_lost() {
     let temp = tempfile::tempdir().unwrap();
     write(&temp.path().join("f"), &content("terse", bytes), 0o644);
     let client = FilesClient::new(cluster.through("terse-c1", "terse-w"));
-    let put = soon("it is sent", client.put(temp.path().join("f"), "data", "f")).await.unwrap();
+    let put = soon("the upload completes", client.put(temp.path().join("f"), "data", "f")).await.unwrap();
     assert_eq!((put.bytes, started.load(Ordering::Relaxed)), (bytes as u64, 1));
     cluster.shutdown().await;
 }
@@ -208,26 +215,28 @@ async fn a_folder_goes_on_where_it_broke_off() {
     }
     let (client, reached) = at(&served.client(), 6 << 20);
     drop_at(client.put(&from, "data", "to"), &reached).await;
-    let put = soon("it is sent", served.client().put(&from, "data", "to")).await.unwrap();
+    let put = soon("the upload completes", served.client().put(&from, "data", "to")).await.unwrap();
     assert!(put.resumed_bytes > 0, "{put:?}");
     assert_eq!(tree(&served.served("to")), tree(&from));
     let (client, reached) = at(&served.client(), 6 << 20);
     drop_at(client.get("data", "to", served.local("back")), &reached).await;
-    let got = soon("it is got", served.client().get("data", "to", served.local("back"))).await.unwrap();
+    let got = soon("the download completes", served.client().get("data", "to", served.local("back")))
+        .await
+        .unwrap();
     assert!(got.resumed_bytes > 0, "{got:?}");
     assert_eq!(tree(&served.local("back")), tree(&from));
     served.assert_clean();
     served.cluster.shutdown().await;
 }
 
-/// A file system of a few megabytes.
+/// A mounted 4 MiB tmpfs, which is unmounted on drop.
 struct Small(PathBuf);
 
 impl Small {
     fn mount(path: PathBuf) -> Self {
         make_folder(&path, 0o755);
         let mount = Command::new("mount").args(["-t", "tmpfs", "-o", "size=4m", "none"]).arg(&path).status();
-        assert!(mount.is_ok_and(|status| status.success()), "this needs root, to mount a small file system");
+        assert!(mount.is_ok_and(|status| status.success()), "cannot mount a tmpfs; run this test as root");
         Self(path)
     }
 }
@@ -249,16 +258,16 @@ async fn a_full_disk_leaves_the_destination_as_it_was() {
     write(&served.served("f"), &content("full", 6 * MEGABYTE), 0o644);
     let client = served.client();
 
-    let sent = soon("it is refused", client.put(&from, "small", "f")).await;
+    let sent = soon("the upload is refused", client.put(&from, "small", "f")).await;
     assert!(matches!(sent, Err(FilesClientError::Worker(FilesError::DiskFull { .. }))), "{sent:?}");
-    let got = soon("it is refused", client.get("data", "f", small.0.join("f"))).await;
+    let got = soon("the download is refused", client.get("data", "f", small.0.join("f"))).await;
     assert!(matches!(got, Err(FilesClientError::Local(FilesError::DiskFull { .. }))), "{got:?}");
     assert_eq!(fs::read(small.0.join("f")).unwrap(), b"as it was");
     let names: Vec<_> = fs::read_dir(&small.0).unwrap().map(|entry| entry.unwrap().file_name()).collect();
-    assert_eq!(names, ["f"], "what had arrived is deleted");
-    // What fits goes on to fit.
+    assert_eq!(names, ["f"], "the partial data should be deleted");
+    // A file that fits can still be uploaded.
     write(&from, &content("full", 2 * MEGABYTE), 0o644);
-    soon("it is sent", client.put(&from, "small", "f")).await.unwrap();
+    soon("the upload completes", client.put(&from, "small", "f")).await.unwrap();
     assert_eq!(fs::metadata(small.0.join("f")).unwrap().len(), 2 << 20);
     served.cluster.shutdown().await;
 }
@@ -270,10 +279,11 @@ async fn what_is_asked_may_overtake_the_word_that_all_has_come() {
     let worker = served.cluster.through(&served.cluster.bystander(&served.worker), &served.worker);
     let get = FilesTask::Get { root: "data".into(), path: "f".into() };
     let task = worker.start::<Files>(get).await.unwrap();
-    // `Wanted::List`, as it is written; its end is never read, so that the worker does not hear that it has come.
+    // The note is an encoded `Wanted::List`. The fetch is not read to its end, so the worker gets no
+    // acknowledgement.
     let mut list = task.fetch(vec![0]).await.unwrap();
-    assert!(!soon("the list comes", list.next()).await.unwrap().unwrap().is_empty());
-    let place = first("the question is answered", async || {
+    assert!(!soon("the entry list arrives", list.next()).await.unwrap().unwrap().is_empty());
+    let place = first("the hash command succeeds", async || {
         match task.command(FilesCommand::Hash { through: u64::MAX }).await {
             Ok(FilesReply::Hashed(place)) => Some(place.offset),
             answer => {
@@ -284,6 +294,6 @@ async fn what_is_asked_may_overtake_the_word_that_all_has_come() {
     });
     assert_eq!(place.await, MEGABYTE as u64);
     assert_eq!(task.command(FilesCommand::Done).await, Ok(FilesReply::Done));
-    soon("the call ends", task.output()).await.unwrap();
+    soon("the task ends", task.output()).await.unwrap();
     served.cluster.shutdown().await;
 }

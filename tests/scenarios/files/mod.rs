@@ -1,4 +1,5 @@
-//! Files and folders between a control node and a worker: whole, verified, gone on with, and never outside of a root.
+//! File and directory transfers between a control node and a worker. They are complete, verified, resumable,
+//! and confined to a root directory.
 
 mod attacks;
 mod fan_out;
@@ -17,7 +18,8 @@ use tests::Cluster;
 
 const MEGABYTE: usize = 1 << 20;
 
-/// A cluster of two control nodes whose worker lets its folder `served` be read and written, as root `data`.
+/// A cluster of two control nodes and one worker, which exports its directory `served` for reading and
+/// writing as the root `data`.
 struct Served {
     cluster: Cluster,
     worker: String,
@@ -42,12 +44,12 @@ impl Served {
         Self { cluster, worker, temp }
     }
 
-    /// A file or folder of this test's own.
+    /// Returns the path of `name` in the client's temporary directory.
     fn local(&self, name: &str) -> PathBuf {
         self.temp.path().join(name)
     }
 
-    /// A file or folder of the worker's.
+    /// Returns the path of `name` in the directory that the worker exports.
     fn served(&self, name: &str) -> PathBuf {
         self.temp.path().join("served").join(name)
     }
@@ -56,12 +58,12 @@ impl Served {
         FilesClient::new(self.cluster.through(control, &self.worker))
     }
 
-    /// Through a control node that does not own the worker.
+    /// Returns a client that calls through the control node that does not own the worker.
     fn client(&self) -> FilesClient {
         self.client_through(&self.cluster.bystander(&self.worker))
     }
 
-    /// Nothing that broke off is left.
+    /// Asserts that no partial transfer remains on either side.
     fn assert_clean(&self) {
         for folder in [self.temp.path().to_owned(), self.served("")] {
             assert!(!folder.join(".phalanx-partials").exists(), "{folder:?}");
@@ -69,14 +71,14 @@ impl Served {
     }
 }
 
-/// Bytes of which no two pieces are alike.
+/// Returns `length` pseudorandom bytes derived from `seed`.
 fn content(seed: &str, length: usize) -> Vec<u8> {
     let mut bytes = vec![0; length];
     blake3::Hasher::new().update(seed.as_bytes()).finalize_xof().fill(&mut bytes);
     bytes
 }
 
-/// Everything below a folder: its path, its mode, and the hash of what is in it.
+/// Returns the relative path, mode and content hash of every entry under `top`.
 fn tree(top: &Path) -> BTreeMap<PathBuf, (u32, Option<blake3::Hash>)> {
     let mut found = BTreeMap::new();
     let mut left = vec![top.to_owned()];

@@ -1,4 +1,4 @@
-//! What is sent and got is what there was.
+//! Uploads and downloads preserve contents and file modes.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use super::{MEGABYTE, Served, content, make_folder, tree, write};
 
-/// How long a call of so many bytes may take: ten times what it does on a machine without much else to do.
+/// Returns the timeout for a transfer of `length` bytes, about ten times its duration on an idle machine.
 fn patience(length: usize) -> Duration {
     DEADLINE + Duration::from_secs((length / (4 * MEGABYTE)) as u64)
 }
@@ -32,13 +32,16 @@ async fn there_and_back(served: &Served, length: usize) {
         assert_eq!(put.blake3, *blake3::hash(&bytes).as_bytes());
         assert!(
             fs::read(served.served(&path)).unwrap() == bytes,
-            "{control}: {length} bytes arrive as they are"
+            "{control}: the upload of {length} bytes should match the source"
         );
         assert_eq!(fs::metadata(served.served(&path)).unwrap().mode() & 0o777, 0o640);
 
         let got = timeout(patience(length), client.get("data", &path, &back)).await.unwrap().unwrap();
         assert_eq!(got, put);
-        assert!(fs::read(&back).unwrap() == bytes, "{control}: {length} bytes come back as they were");
+        assert!(
+            fs::read(&back).unwrap() == bytes,
+            "{control}: the download of {length} bytes should match the source"
+        );
         assert_eq!(fs::metadata(&back).unwrap().mode() & 0o777, 0o640);
     }
     served.assert_clean();
@@ -74,16 +77,17 @@ async fn a_folder_comes_with_all_that_is_in_it() {
     }
     make_folder(&from.join("empty"), 0o711);
     write(&from.join("nothing"), b"", 0o600);
-    // Its owner may not write it, and yet what is in it arrives.
+    // The contents of a read-only directory are transferred too.
     make_folder(&from.join("d0/deep"), 0o755);
     write(&from.join("d0/deep/file"), b"deep", 0o444);
     fs::set_permissions(from.join("d0/deep"), std::os::unix::fs::PermissionsExt::from_mode(0o555)).unwrap();
 
     let client = served.client();
-    let put = soon("the folder is sent", client.put(&from, "data", "to")).await.unwrap();
+    let put = soon("the directory is uploaded", client.put(&from, "data", "to")).await.unwrap();
     assert_eq!((put.files, put.resumed_bytes), (1_002, 0));
     assert_eq!(tree(&served.served("to")), tree(&from));
-    let got = soon("the folder is got", client.get("data", "to", served.local("back"))).await.unwrap();
+    let got =
+        soon("the directory is downloaded", client.get("data", "to", served.local("back"))).await.unwrap();
     assert_eq!(got, put);
     assert_eq!(tree(&served.local("back")), tree(&from));
     served.assert_clean();
@@ -96,22 +100,22 @@ async fn a_folder_without_anything_in_it_and_one_that_is_there_already() {
     let from = served.local("from");
     make_folder(&from, 0o750);
     let client = served.client();
-    let put = soon("it is sent", client.put(&from, "data", "to")).await.unwrap();
+    let put = soon("the upload completes", client.put(&from, "data", "to")).await.unwrap();
     assert_eq!((put.files, put.bytes), (0, 0));
     assert_eq!(tree(&served.served("to")), tree(&from));
 
-    // A folder that is there keeps what else it has.
+    // An existing directory keeps its other entries.
     write(&served.served("to/old"), b"old", 0o600);
     write(&served.served("to/both"), b"before", 0o600);
     write(&from.join("both"), b"after", 0o644);
-    soon("it is sent", client.put(&from, "data", "to")).await.unwrap();
+    soon("the upload completes", client.put(&from, "data", "to")).await.unwrap();
     assert_eq!(fs::read(served.served("to/old")).unwrap(), b"old");
     assert_eq!(fs::read(served.served("to/both")).unwrap(), b"after");
 
-    // The root itself can be sent and got.
-    soon("it is sent", client.put(&from, "data", "")).await.unwrap();
+    // The root itself can be uploaded to and downloaded.
+    soon("the upload completes", client.put(&from, "data", "")).await.unwrap();
     assert_eq!(fs::read(served.served("both")).unwrap(), b"after");
-    soon("all is got", client.get("data", "", served.local("back"))).await.unwrap();
+    soon("the root is downloaded", client.get("data", "", served.local("back"))).await.unwrap();
     assert_eq!(tree(&served.local("back")), tree(&served.served("")));
     served.assert_clean();
     served.cluster.shutdown().await;
@@ -129,7 +133,7 @@ async fn what_is_in_the_way_or_not_there_is_said_and_stays() {
 
     let worker = |error| Err(FilesClientError::Worker(error));
     let name = |name: &str| name.to_owned();
-    let put = |from, to: &'static str| soon("it is refused", client.put(from, "data", to));
+    let put = |from, to: &'static str| soon("the upload is refused", client.put(from, "data", to));
     assert_eq!(put(&file, "d").await, worker(FilesError::IsAFolder { path: name("d") }));
     assert_eq!(put(&file, "").await, worker(FilesError::IsAFolder { path: String::new() }));
     assert_eq!(put(&folder, "d/f").await, worker(FilesError::NotAFolder { path: name("f") }));
@@ -142,8 +146,8 @@ async fn what_is_in_the_way_or_not_there_is_said_and_stays() {
     assert!(matches!(sent, Err(FilesClientError::Local(FilesError::NotFound { .. }))), "{sent:?}");
     assert_eq!(fs::read(served.served("d/f")).unwrap(), b"old");
 
-    // A file takes the place of a file.
-    soon("it is sent", client.put(&file, "data", "d/f")).await.unwrap();
+    // A file replaces an existing file.
+    soon("the upload completes", client.put(&file, "data", "d/f")).await.unwrap();
     assert_eq!(fs::read(served.served("d/f")).unwrap(), b"new");
     served.assert_clean();
     served.cluster.shutdown().await;
@@ -218,14 +222,14 @@ async fn progress_is_told_and_ends_at_the_end() {
         let last = Progress { bytes: 3 << 20, bytes_total: 3 << 20 };
         assert_eq!(told.last(), Some(&last), "{what}");
     };
-    soon("it is sent", client.put(&from, "data", "f")).await.unwrap();
+    soon("the upload completes", client.put(&from, "data", "f")).await.unwrap();
     check("put");
-    soon("it is got", client.get("data", "f", served.local("back"))).await.unwrap();
+    soon("the download completes", client.get("data", "f", served.local("back"))).await.unwrap();
     check("get");
     served.cluster.shutdown().await;
 }
 
-/// Keeps what workers tell.
+/// An event handler that records the progress events from workers.
 #[derive(Clone, Default)]
 struct Heard(Arc<Mutex<Vec<Progress>>>);
 
@@ -257,9 +261,9 @@ async fn the_worker_tells_its_control_node_how_far_a_call_is() {
         let told = std::mem::take(&mut *heard.0.lock().unwrap());
         assert!(told.len() == 4 && told.is_sorted_by_key(|progress| progress.bytes), "{what}: {told:?}");
     };
-    soon("it is sent", client.put(&from, "data", "f")).await.unwrap();
-    check("all of the sent file is told").await;
-    soon("it is got", client.get("data", "f", temp.path().join("back"))).await.unwrap();
-    check("all of the got file is told").await;
+    soon("the upload completes", client.put(&from, "data", "f")).await.unwrap();
+    check("the upload's final progress is reported").await;
+    soon("the download completes", client.get("data", "f", temp.path().join("back"))).await.unwrap();
+    check("the download's final progress is reported").await;
     cluster.shutdown().await;
 }

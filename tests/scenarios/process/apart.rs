@@ -1,4 +1,4 @@
-//! A worker as a process of its own.
+//! Runs a worker in a separate process.
 
 use std::io::Write;
 use std::path::Path;
@@ -6,16 +6,17 @@ use std::process::{Child, Command, Stdio};
 
 use super::stage::Stage;
 
-/// A worker as a process of its own. Killed when it is dropped.
+/// A worker in a separate process, which is killed on drop.
 pub(crate) struct Apart(Child);
 
 impl Apart {
-    /// Starts one that runs programs in this folder, and may `keep` them, or `kill`s them.
+    /// Starts a worker that runs programs in `directory`. `exit_mode` is `keep` if programs may outlive the
+    /// worker, and `kill` otherwise.
     pub(crate) fn start(stage: &Stage, name: &str, folder: &Path, keeping: &str) -> Self {
         Self::start_in(stage, name, folder, keeping, None)
     }
 
-    /// The same by a script, which becomes its arguments.
+    /// Starts a worker through a shell script, which must `exec` its arguments.
     pub(crate) fn start_by(
         script: &str,
         stage: &Stage,
@@ -29,7 +30,7 @@ impl Apart {
         Self::spawn(command, stage, name, folder, keeping, group)
     }
 
-    /// The same with control groups below this one.
+    /// Starts a worker that creates its programs' cgroups under `group`, if one is given.
     pub(crate) fn start_in(
         stage: &Stage,
         name: &str,
@@ -59,18 +60,18 @@ impl Apart {
         Self(command.args(arguments).args(group).stdin(Stdio::piped()).spawn().unwrap())
     }
 
-    /// Kills it, as nothing else does: without a word.
+    /// Kills the worker with SIGKILL and waits for it to exit.
     pub(crate) fn kill(&mut self) {
         self.0.kill().unwrap();
         self.0.wait().unwrap();
     }
 
-    /// Sends it a signal, such as `-STOP`.
+    /// Sends the worker a signal, given as an option of `kill` such as `-STOP`.
     pub(crate) fn signal(&self, signal: &str) {
         assert!(Command::new("kill").args([signal, &self.0.id().to_string()]).status().unwrap().success());
     }
 
-    /// Lets it stop in order.
+    /// Shuts the worker down gracefully and waits for it to exit.
     pub(crate) fn stop(&mut self) {
         self.0.stdin.take().unwrap().write_all(b"stop\n").unwrap();
         assert!(self.0.wait().unwrap().success());
@@ -79,7 +80,7 @@ impl Apart {
 
 impl Drop for Apart {
     fn drop(&mut self) {
-        // It may have been killed before.
+        // The worker may already have exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }

@@ -1,4 +1,5 @@
-//! Programs that wait for the reader of their output: it gets all of it, once and in order, whatever lies in between.
+//! An attached program's output is subject to backpressure. The reader gets all of it, once and in order,
+//! even across failovers.
 
 use std::time::Duration;
 
@@ -10,22 +11,23 @@ use tests::{Cluster, first, soon, until};
 
 use super::stage::{CAPPED, WORKER, policy, shell, stage};
 
-/// What `seq` writes up to this number.
+/// Returns the output of `seq 1 last`.
 fn numbers(last: u32) -> String {
     (1..=last).map(|number| format!("{number}\n")).collect()
 }
 
 async fn start(worker: &WorkerHandle, what: Run) -> (Program, Output) {
-    let program = soon("a program starts", run(worker, what.attached())).await.unwrap();
+    let program = soon("the program starts", run(worker, what.attached())).await.unwrap();
     let mut output = program.output();
-    soon("its output is given", output.begin()).await.unwrap();
+    soon("the output stream opens", output.begin()).await.unwrap();
     (program, output)
 }
 
-/// Reads so many bytes at least, or all, and says whether there is more.
+/// Reads output into `text` until at least `bytes` bytes have arrived in total. Returns `false` if the output
+/// ends first.
 async fn read(output: &mut Output, bytes: u64, text: &mut [Vec<u8>; 2]) -> bool {
     while output.received() < bytes {
-        let Some(chunk) = soon("something comes", output.next()).await else { return false };
+        let Some(chunk) = soon("the next chunk arrives", output.next()).await else { return false };
         let chunk = chunk.unwrap();
         assert_eq!(chunk.offset, text.iter().map(|text| text.len() as u64).sum::<u64>());
         text[chunk.stream as usize].extend_from_slice(&chunk.bytes);
@@ -33,7 +35,7 @@ async fn read(output: &mut Output, bytes: u64, text: &mut [Vec<u8>; 2]) -> bool 
     true
 }
 
-/// The log of this worker has room for a seventh of it.
+/// This worker's log can hold only a seventh of the output.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_program_writes_no_faster_than_it_is_read() {
     let worker = stage().worker(CAPPED);
@@ -41,31 +43,31 @@ async fn a_program_writes_no_faster_than_it_is_read() {
     let (program, mut output) = start(&worker, shell(script)).await;
     let mut text = [Vec::new(), Vec::new()];
     assert!(read(&mut output, 1_000, &mut text).await);
-    // Others that are read are not held up.
+    // The stalled program does not block other attached programs.
     for _ in 0..3 {
         let (_, mut other) = start(&worker, shell("seq 1 300000")).await;
         let mut text = [Vec::new(), Vec::new()];
         assert!(!read(&mut other, u64::MAX, &mut text).await);
         assert!(text[Stream::Stdout as usize] == numbers(300_000).as_bytes());
     }
-    // A worker keeps four megabytes of what was not read, and pipes a little more.
-    let page = soon("its log is read", program.follow(8 << 20, Duration::ZERO)).await.unwrap();
+    // The worker buffers 4 MiB of unread output, and the pipes hold a little more.
+    let page = soon("the log is read", program.follow(8 << 20, Duration::ZERO)).await.unwrap();
     assert!(
         page.state == LogState::GoesOn && page.chunks.is_empty() && page.gap.is_none(),
-        "it waits: {page:?}"
+        "the program should be blocked: {page:?}"
     );
     assert!(!read(&mut output, u64::MAX, &mut text).await);
     assert!(text[Stream::Stdout as usize] == numbers(2_000_000).as_bytes());
     assert_eq!(text[Stream::Stderr as usize], b"begins\nends\n");
     assert_eq!(output.exit(), Some(Exit::Code(5)));
-    let finished = soon("the task ends too", program.finished()).await.unwrap();
+    let finished = soon("the task ends", program.finished()).await.unwrap();
     assert_eq!(
         (finished.exit, finished.stdout_bytes + finished.stderr_bytes),
         (Exit::Code(5), output.received())
     );
 }
 
-/// The host of the worker is lost, and the next one leaves, while much is on the way.
+/// The worker's owner crashes, and the next owner leaves, while a lot of output is in flight.
 #[tokio::test(flavor = "multi_thread")]
 async fn output_goes_on_where_it_was_when_the_worker_changes_hands() {
     let folder = tempfile::tempdir().unwrap();
@@ -88,7 +90,7 @@ async fn output_goes_on_where_it_was_when_the_worker_changes_hands() {
         let leaving = cluster.take_control(&second_owner);
         let leaves = tokio::spawn(async move { leaving.shutdown().await });
         assert!(read(&mut output, 22 << 20, &mut text).await);
-        soon("the second one has left", leaves).await.unwrap();
+        soon("the second owner shuts down", leaves).await.unwrap();
     }
     assert!(!read(&mut output, u64::MAX, &mut text).await);
     assert!(text[Stream::Stdout as usize] == numbers(4_000_000).as_bytes());
@@ -101,7 +103,7 @@ async fn a_program_whose_reader_has_gone_goes_on_alone() {
     let (program, mut output) = start(&stage().worker(WORKER), shell("seq 1 1000000; exit 3")).await;
     assert!(read(&mut output, 1_000, &mut [Vec::new(), Vec::new()]).await);
     drop(output);
-    let finished = soon("it ends", program.finished()).await.unwrap();
+    let finished = soon("the program ends", program.finished()).await.unwrap();
     assert_eq!((finished.exit, finished.stdout_bytes), (Exit::Code(3), numbers(1_000_000).len() as u64));
 }
 
@@ -112,8 +114,8 @@ async fn there_is_one_reader_and_the_others_hear_why() {
     let mut text = [Vec::new(), Vec::new()];
     assert!(read(&mut former, 4, &mut text).await);
     let mut next = program.output();
-    soon("it takes the place of the first", next.begin()).await.unwrap();
-    assert_eq!(soon("the first one hears of it", former.next()).await, Some(Err(OutputError::Over)));
+    soon("the second reader replaces the first", next.begin()).await.unwrap();
+    assert_eq!(soon("the first reader gets an error", former.next()).await, Some(Err(OutputError::Over)));
     assert!(former.next().await.is_none());
     program.write("\n").await.unwrap();
     let mut text = [Vec::new(), Vec::new()];
@@ -121,18 +123,18 @@ async fn there_is_one_reader_and_the_others_hear_why() {
     assert_eq!(text[Stream::Stdout as usize], b"one\ntwo\n");
 
     let alone = stage().run(WORKER, shell("read x").open_stdin()).await;
-    let refused = soon("an answer comes", alone.output().begin()).await;
+    let refused = soon("the reader is refused", alone.output().begin()).await;
     assert!(matches!(&refused, Err(OutputError::Refused(why)) if why.contains("its log")), "{refused:?}");
     alone.close_stdin().await.unwrap();
 }
 
-/// The first one has confirmed some megabytes, which the worker does not have any more.
+/// The first reader has acknowledged several megabytes, which the worker has then discarded.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reader_that_comes_too_late_takes_nothing_from_the_first() {
     let (program, mut output) = start(&stage().worker(WORKER), shell("seq 1 2000000")).await;
     let mut text = [Vec::new(), Vec::new()];
     assert!(read(&mut output, 6 << 20, &mut text).await);
-    let refused = soon("an answer comes", program.output().begin()).await;
+    let refused = soon("the late reader is refused", program.output().begin()).await;
     assert!(
         matches!(&refused, Err(OutputError::Refused(why)) if why.contains("another reader")),
         "{refused:?}"
@@ -141,11 +143,11 @@ async fn a_reader_that_comes_too_late_takes_nothing_from_the_first() {
     assert!(text[Stream::Stdout as usize] == numbers(2_000_000).as_bytes());
 }
 
-/// Its task goes on for as long as its output was not read.
+/// The task outlives its program until the output has been read.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_program_that_has_ended_takes_no_input() {
     let (program, mut output) = start(&stage().worker(WORKER), shell("echo all").open_stdin()).await;
-    until("it has ended", async || {
+    until("the program exits", async || {
         let page = program.follow(u64::MAX, Duration::ZERO).await.unwrap();
         page.state == LogState::Ended(Exit::Code(0))
     })
@@ -158,18 +160,18 @@ async fn a_program_that_has_ended_takes_no_input() {
     assert_eq!(output.exit(), Some(Exit::Code(0)));
 }
 
-/// It does not heed the stop while its output waits for a reader that does not read, and is killed then.
+/// The program ignores SIGTERM and is blocked on an idle reader, so it is killed after the grace period.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_program_that_waits_can_be_stopped() {
     let (program, mut output) = start(&stage().worker(WORKER), shell("trap '' TERM; seq 1 4000000")).await;
     program.stop(Duration::from_secs(1)).await.unwrap();
-    let finished = soon("it ends", program.finished()).await.unwrap();
-    let end = first("the reader hears of it", async || match output.next().await {
+    let finished = soon("the program ends", program.finished()).await.unwrap();
+    let end = first("the reader sees the output end", async || match output.next().await {
         Some(Ok(_)) => None,
         end => Some(end),
     })
     .await;
-    // How much was on its way by then is not certain; what the reader makes of it is.
+    // How much output was in flight varies, but the reader must either get all of it or get an error.
     match end {
         None => assert_eq!(output.received(), finished.stdout_bytes),
         Some(end) => {

@@ -1,4 +1,4 @@
-//! Output without end stays within its bounds, and what is missing is said.
+//! A flood of output stays within the log and event limits, and the omitted ranges are reported.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use tests::soon;
 
 use super::stage::{CAPPED, shell, stage};
 
-/// What the program below writes.
+/// The number of bytes that the test program writes.
 const WRITTEN: u64 = 20_000_000;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -17,13 +17,13 @@ async fn a_flood_of_output_is_bounded_and_its_gaps_are_told() {
     assert_eq!((finished.exit, finished.stdout_bytes, finished.stderr_bytes), (Exit::Code(0), WRITTEN, 0));
     assert_eq!(finished.last_lines, vec!["y"; 50]);
 
-    // As events: what is told and what is skipped make up the whole, in order, and little is told.
+    // In the events, the sent and skipped ranges together cover all output in order, and little is sent.
     let is_whole = |said: &[Said]| match said.last() {
         Some(Said::Output(chunk)) => chunk.offset + chunk.bytes.len() as u64 == WRITTEN,
         Some(Said::Skipped { to, .. }) => *to == WRITTEN,
         _ => false,
     };
-    let said = stage().listener.wait(&program, "the last offset", is_whole).await;
+    let said = stage().listener.wait(&program, "the events reach the last offset", is_whole).await;
     let (mut offset, mut told) = (0, 0);
     for said in &said[1..] {
         offset = match said {
@@ -39,13 +39,13 @@ async fn a_flood_of_output_is_bounded_and_its_gaps_are_told() {
             other => panic!("{other:?}"),
         };
     }
-    assert!(told < WRITTEN / 4, "{told} bytes were told");
+    assert!(told < WRITTEN / 4, "{told} bytes were sent as events");
 
-    // In the log: a gap, and then the rest without another one.
+    // In the log, one gap is followed by the rest of the output.
     let page = program.follow(0, Duration::ZERO).await.unwrap();
     let gap = page.gap.expect("the oldest segments were dropped");
     assert_eq!(gap.from, 0);
-    // Three quarters of the cap are there at least, less what the lengths of records take.
+    // At least three quarters of the size limit is retained, minus the records' length prefixes.
     assert!((WRITTEN - (2 << 20)..WRITTEN - (1_500 << 10)).contains(&gap.to), "{gap:?}");
     let mut next = gap.to;
     let mut page = page;

@@ -1,4 +1,4 @@
-//! The deadlines of a program: its stop grace, its timeout, and the lease that enforces `stop-after`.
+//! A program's deadlines: its stop grace period, its timeout, and the lease that enforces `stop-after`.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ async fn start(worker: &WorkerHandle, program: &Run) -> Program {
     first("the program starts", async || run(worker, program.clone()).await.ok()).await
 }
 
-/// The state in which a task has ended, and the reason.
+/// Waits for the program's task to end, and returns its final state and the reason.
 async fn ending(worker: &WorkerHandle, program: &Program) -> (TaskState, String) {
     let note = async || worker.task_note(program.task().id()).await.ok()??.ending;
     let ending = first("the task ends", note).await;
@@ -34,10 +34,10 @@ async fn a_worker_that_shuts_down_gives_a_task_its_stop_grace() {
     let worker = stage.cluster.take_worker("grace-w");
     let shutdown = tokio::spawn(async move { worker.shutdown().await });
     let left = async || handle.stop_progress().await.ok()?.named.first()?.ends_in_ms;
-    assert!(Duration::from_millis(first("the task is told to stop", left).await) > HOUR / 2);
-    // The worker may be gone before its answer arrives.
+    assert!(Duration::from_millis(first("the task gets a kill deadline", left).await) > HOUR / 2);
+    // The worker may shut down before its response arrives.
     let _ = program.close_stdin().await;
-    soon("the worker ends with its task", shutdown).await.unwrap();
+    soon("the worker shuts down once its task ends", shutdown).await.unwrap();
     stage.cluster.shutdown().await;
 }
 
@@ -48,7 +48,7 @@ async fn a_program_that_exceeds_its_timeout_fails_however_it_exits() {
         let script = format!("trap '{on_term}' TERM; while :; do sleep 0.05; done");
         let program = stage().run(WORKER, shell(&script).timeout(Duration::from_secs(2))).await;
         worker.set_stop_grace(program.task().id(), grace).await.unwrap();
-        let end = soon("it is stopped", program.finished()).await;
+        let end = soon("the program is stopped", program.finished()).await;
         assert!(
             matches!(&end, Err(TaskError::Failed(ProcessError::ExitedBadly(end))) if end.exit == exit),
             "{end:?}"
@@ -57,7 +57,7 @@ async fn a_program_that_exceeds_its_timeout_fails_however_it_exits() {
         assert_eq!(ending(&worker, &program).await, (TaskState::Failed, reason));
     }
     let program = stage().run(WORKER, Run::new("env").timeout(HOUR)).await;
-    let finished = soon("it ends in time", program.finished()).await.unwrap();
+    let finished = soon("the program ends before its timeout", program.finished()).await.unwrap();
     assert_eq!((finished.exit, finished.stdout_bytes), (Exit::Code(0), 0));
 }
 
@@ -82,7 +82,7 @@ async fn deadlines_hold_while_the_worker_is_frozen_or_dead() {
     let [at_frozen, at_killed] =
         ["lease-frozen", "lease-killed"].map(|name| stage.worker(name).on_disconnect(stop_after));
     let running = marker(61);
-    // It becomes ready after its first lease would have expired, and exits with 0 on SIGTERM.
+    // The script prints `ready` only after its first lease would have expired, and exits with 0 on SIGTERM.
     let script = format!(
         "trap 'exit 0' TERM; sleep 4; echo ready; while test -d {}; do sleep 0.05; done",
         folders[0].path().display()
@@ -97,11 +97,11 @@ async fn deadlines_hold_while_the_worker_is_frozen_or_dead() {
     }
     let timed = shell("exec sleep $0").argument(&running).keep().timeout(Duration::from_secs(2));
     let timed = start(&stage.worker("lease-killed"), &timed).await;
-    stage.listener.wait(&timed, "it starts", |said| !said.is_empty()).await;
+    stage.listener.wait(&timed, "the program starts", |said| !said.is_empty()).await;
 
     frozen.signal("-STOP");
     killed.kill();
-    until("their supervisors stop all three", async || processes(&running).is_empty()).await;
+    until("the supervisors stop all three programs", async || processes(&running).is_empty()).await;
     frozen.signal("-CONT");
     let _again = apart("lease-killed", 1);
     for (worker, program) in &programs {

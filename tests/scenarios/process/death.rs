@@ -1,4 +1,4 @@
-//! A worker whose process dies without a word leaves nothing behind that is not to be kept.
+//! When a worker's process dies abruptly, only programs that asked to be kept survive.
 
 use std::process::Command;
 use std::time::Duration;
@@ -10,18 +10,18 @@ use tests::{first, soon, until};
 use super::apart::Apart;
 use super::stage::{Stage, marker, policy, processes, shell};
 
-/// A process, a child that has left its group, and a grandchild; none takes an order to stop.
+/// Starts a program that ignores SIGTERM and has a child outside its process group and a grandchild.
 async fn start(stage: &Stage, worker: &str, marker: &str) -> Program {
     let script = format!(
         "trap '' TERM HUP; setsid sleep {marker} & sh -c 'sleep {marker} & wait' & echo before; read x; sleep {marker}"
     );
     let handle = stage.worker(worker);
     let run = shell(&script);
-    let program = first("the worker is there, and the program starts", async || {
+    let program = first("the worker joins and the program starts", async || {
         phalanx_drivers::process::run(&handle, run.clone()).await.ok()
     })
     .await;
-    until("all are there", async || processes(marker).len() == 3).await;
+    until("all processes are running", async || processes(marker).len() == 3).await;
     program
 }
 
@@ -57,8 +57,9 @@ async fn a_supervisor_that_is_killed_takes_its_program_with_it_and_the_task_says
     let sleeps = marker(14);
     let program =
         stage.shell("super-w", &format!("echo $PPID; setsid sleep {sleeps} & sleep {sleeps}")).await;
-    until("both are there", async || processes(&sleeps).len() == 2).await;
-    let said = stage.listener.wait(&program, "its parent's number", |said| said.len() == 2).await;
+    until("both processes are running", async || processes(&sleeps).len() == 2).await;
+    let said =
+        stage.listener.wait(&program, "the program prints its parent's PID", |said| said.len() == 2).await;
     let parent = super::stage::text(&said, phalanx_drivers::process::Stream::Stdout);
     let killed = Command::new("kill").args(["-KILL", parent.trim()]).status().unwrap();
     assert!(killed.success());
@@ -87,15 +88,19 @@ async fn a_worker_kills_the_orphans_of_a_supervisor_that_died_with_it() {
     let program =
         start(shell(&format!("echo $PPID; sleep {orphans} & env -i setsid sleep {orphans} >&- 2>&- & wait")))
             .await;
-    let said = stage.listener.wait(&program, "its parent's number", |said| said.len() == 2).await;
-    stage.listener.wait(&bystander, "it starts", |said| !said.is_empty()).await;
-    until("all are there", async || processes(&orphans).len() == 2 && processes(&kept).len() == 1).await;
+    let said =
+        stage.listener.wait(&program, "the program prints its parent's PID", |said| said.len() == 2).await;
+    stage.listener.wait(&bystander, "the kept program starts", |said| !said.is_empty()).await;
+    until("all processes are running", async || {
+        processes(&orphans).len() == 2 && processes(&kept).len() == 1
+    })
+    .await;
 
     worker.signal("-STOP");
     let supervisor = super::stage::text(&said, phalanx_drivers::process::Stream::Stdout);
     assert!(Command::new("kill").args(["-KILL", supervisor.trim()]).status().unwrap().success());
     worker.kill();
-    // The lock of a supervisor is released when the process is gone.
+    // Wait for the supervisor to exit, which releases its lock.
     until("the supervisor is gone", async || {
         !processes("--phalanx-supervise").contains(&supervisor.trim().parse().unwrap())
     })
@@ -103,6 +108,6 @@ async fn a_worker_kills_the_orphans_of_a_supervisor_that_died_with_it() {
     let _again = Apart::start(&stage, "orphans-w", folder.path(), "keep");
     until("the orphans are killed", async || processes(&orphans).is_empty()).await;
     first("the kept program is readopted", async || bystander.signal(15).await.ok()).await;
-    assert_eq!(soon("it ends", bystander.finished()).await.unwrap().exit, Exit::Signal(15));
+    assert_eq!(soon("the kept program ends", bystander.finished()).await.unwrap().exit, Exit::Signal(15));
     stage.cluster.shutdown().await;
 }

@@ -1,4 +1,4 @@
-//! How programs end: by themselves, by signals, by order; with all that they have started.
+//! Programs end by exiting, by a signal, or by a stop request. Their descendants end with them.
 
 use std::time::Duration;
 
@@ -40,7 +40,7 @@ async fn signals_reach_the_program() {
         assert_eq!(program.signal(wrong).await, Err(CallError::Failed(ProcessError::NoSuchSignal(wrong))));
     }
     program.signal(10).await.unwrap();
-    let finished = soon("it ends", program.finished()).await.unwrap();
+    let finished = soon("the program ends", program.finished()).await.unwrap();
     assert_eq!(finished.exit, Exit::Code(5));
     assert!(finished.last_lines.contains(&"caught".to_owned()), "{finished:?}");
 }
@@ -51,18 +51,19 @@ async fn who_is_told_to_stop_has_time_to_end_well() {
     let program = stage().shell(WORKER, script).await;
     stage().listener.wait_text(&program, Stream::Stdout, "ready\n").await;
     program.stop(Duration::from_secs(60)).await.unwrap();
-    let finished = soon("it ends long before its grace", program.finished()).await.unwrap();
+    let finished = soon("the program ends well within its grace period", program.finished()).await.unwrap();
     assert_eq!(finished.exit, Exit::Code(7));
     assert!(finished.last_lines.contains(&"cleaning".to_owned()), "{finished:?}");
 
-    // The framework's own order to stop is the same.
+    // Stopping the task through the framework has the same effect.
     let program = stage().shell(WORKER, script).await;
     stage().listener.wait_text(&program, Stream::Stdout, "ready\n").await;
     program.task().stop(Duration::from_secs(60)).await.unwrap();
-    assert_eq!(soon("it ends", program.finished()).await.unwrap().exit, Exit::Code(7));
+    assert_eq!(soon("the program ends", program.finished()).await.unwrap().exit, Exit::Code(7));
 }
 
-/// A script that takes no order to stop, and has a child, a grandchild, and one that has left the group, each deaf too.
+/// Returns a script with children, grandchildren and a descendant outside its process group, all of which
+/// ignore SIGTERM.
 fn deaf(marker: &str) -> String {
     let again = format!("trap '' TERM INT HUP; sleep {marker}");
     format!(
@@ -71,9 +72,9 @@ fn deaf(marker: &str) -> String {
     )
 }
 
-/// Waits until all sleepers of [`deaf`] are there: its own, a child, two of a grandchild, and one that has left.
+/// Waits until all five `sleep` processes of [`ignoring_script`] are running.
 async fn all_there(marker: &str) {
-    until("all processes are there", async || processes(marker).len() == 5).await;
+    until("all processes are running", async || processes(marker).len() == 5).await;
 }
 
 async fn none_left(marker: &str) {
@@ -86,9 +87,9 @@ async fn who_does_not_stop_is_killed_after_the_grace_with_all_that_it_has_starte
     let program = stage().shell(WORKER, &deaf(&sleeps)).await;
     all_there(&sleeps).await;
     program.stop(Duration::from_millis(300)).await.unwrap();
-    assert_eq!(processes(&sleeps).len(), 5, "the grace lasts");
-    assert_eq!(soon("it is killed", program.finished()).await.unwrap().exit, Exit::Signal(9));
-    assert!(processes(&sleeps).is_empty(), "all are gone before the end is told");
+    assert_eq!(processes(&sleeps).len(), 5, "nothing should be killed during the grace period");
+    assert_eq!(soon("the program is killed", program.finished()).await.unwrap().exit, Exit::Signal(9));
+    assert!(processes(&sleeps).is_empty(), "all processes should be gone before the task ends");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -97,19 +98,22 @@ async fn the_end_of_a_program_ends_what_it_has_left_behind() {
     let script =
         format!("sleep {sleeps} & setsid sleep {sleeps} & while test -z \"$x\"; do read x; done; exit 4");
     let program = stage().run(WORKER, super::stage::shell(&script).open_stdin()).await;
-    until("both are there", async || processes(&sleeps).len() == 2).await;
+    until("both processes are running", async || processes(&sleeps).len() == 2).await;
     program.write("go\n").await.unwrap();
-    assert_eq!(soon("it ends", program.finished()).await.unwrap().exit, Exit::Code(4));
+    assert_eq!(soon("the program ends", program.finished()).await.unwrap().exit, Exit::Code(4));
     assert!(processes(&sleeps).is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn orphans_that_end_are_reaped_while_the_program_runs() {
-    // A zombie stays in /proc. The second orphan dies of a real-time signal.
+    // A zombie stays in `/proc` until it is reaped. The second orphan is killed by a real-time signal.
     let script = "for end in 'exit 1' 'kill -40 $$'; do orphan=$(sh -c \"$end\" & echo $!); \
                   while test -e /proc/$orphan; do sleep 0.02; done; done; exit 6";
     let program = stage().shell(WORKER, script).await;
-    assert_eq!(soon("it sees both go", program.finished()).await.unwrap().exit, Exit::Code(6));
+    assert_eq!(
+        soon("the program sees both orphans disappear", program.finished()).await.unwrap().exit,
+        Exit::Code(6)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -117,7 +121,7 @@ async fn a_task_that_is_dropped_leaves_nothing() {
     let sleeps = marker(3);
     let program = stage().shell(WORKER, &deaf(&sleeps)).await;
     all_there(&sleeps).await;
-    // No time at all: the worker drops the task.
+    // With no grace period, the worker drops the task.
     program.task().stop(Duration::ZERO).await.unwrap();
     let end = soon("the task ends", program.finished()).await;
     match end {

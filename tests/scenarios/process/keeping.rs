@@ -1,4 +1,4 @@
-//! A program that is to be kept outlives its worker's process, and its task goes on in the next one.
+//! A kept program outlives its worker's process, and its task continues when the worker restarts.
 
 use std::fs;
 use std::path::Path;
@@ -12,20 +12,21 @@ use tests::{first, known_end, soon, until};
 use super::apart::Apart;
 use super::stage::{Stage, marker, processes, shell};
 
-/// A script that ends with the folder of its scenario too, so that one that fails leaves nothing.
+/// Prefixes a script with the function `here`, which succeeds while the test's directory exists. Loops check
+/// it so that a failed test leaves no process.
 fn guarded(folder: &Path, script: &str) -> String {
     format!("here() {{ test -d {}; }}; {script}", folder.display())
 }
 
-/// Starts a program once its worker is there.
+/// Starts a program, retrying until its worker has joined.
 async fn start(stage: &Stage, worker: &str, program: &Run) -> Program {
     let handle = stage.worker(worker);
     first("the program starts", async || run(&handle, program.clone()).await.ok()).await
 }
 
-/// Waits until a program has said this.
+/// Waits until one of the program's output events contains `text`.
 async fn says(stage: &Stage, program: &Program, text: &str) {
-    until(&format!("{text:?} is told"), async || {
+    until(&format!("the output contains {text:?}"), async || {
         let said = stage.listener.all(program);
         said.iter().any(|said| {
             matches!(said, Said::Output(chunk) if String::from_utf8_lossy(&chunk.bytes).contains(text))
@@ -34,11 +35,13 @@ async fn says(stage: &Stage, program: &Program, text: &str) {
     .await;
 }
 
-/// All that a program has written, from its log, in which nothing is missing.
+/// Returns the program's complete output and final state from its log, asserting that the log has no gaps.
 async fn whole_log(program: &Program) -> (String, LogState) {
     let (mut bytes, mut next) = (Vec::new(), 0);
     loop {
-        let page = first("a page of the log", async || program.follow(next, Duration::ZERO).await.ok()).await;
+        let page =
+            first("a page of the log is read", async || program.follow(next, Duration::ZERO).await.ok())
+                .await;
         assert_eq!(page.gap, None);
         page.chunks.iter().for_each(|chunk| bytes.extend_from_slice(&chunk.bytes));
         if page.state != LogState::GoesOn {
@@ -48,7 +51,7 @@ async fn whole_log(program: &Program) -> (String, LogState) {
     }
 }
 
-/// How many processes have something below this folder open: supervisors, and nobody else.
+/// Returns the number of processes with a file open under `directory`. Only supervisors open files there.
 fn holders(folder: &Path) -> usize {
     let holds = |entry: &fs::DirEntry| {
         let Ok(open) = fs::read_dir(entry.path().join("fd")) else { return false };
@@ -65,9 +68,9 @@ async fn finished(program: &Program) -> Exit {
     known_end("the program ends", async || program.finished().await).await.unwrap().exit
 }
 
-/// The lines of a program that numbers them, in order and whole.
+/// Asserts that `log` consists of consecutively numbered lines.
 fn assert_numbered(log: &str) {
-    // The shell says besides which signal has ended its child.
+    // The shell also reports which signal killed its child.
     let lines: Vec<&str> = log.lines().filter(|line| !line.contains("signal")).collect();
     let expected: Vec<String> = (1..=lines.len()).map(|number| format!("line {number}")).collect();
     assert_eq!(lines, expected);
@@ -113,23 +116,24 @@ async fn of_twenty_programs_those_that_are_to_be_kept_are_there_again_and_the_ot
     says(&stage, &readers[0], "got before\n").await;
 
     worker.kill();
-    until("those that are not kept are gone", async || processes(&killed_marker).is_empty()).await;
+    until("the programs that are not kept are gone", async || processes(&killed_marker).is_empty()).await;
     assert!(
         !processes(&short_marker).is_empty() && !processes(&kept_marker).is_empty(),
-        "those that are go on"
+        "the kept programs should still run"
     );
     fs::write(&go, "").unwrap();
-    until("three have ended meanwhile", async || processes(&short_marker).is_empty()).await;
+    until("three programs exit while the worker is down", async || processes(&short_marker).is_empty()).await;
     let _again = Apart::start(&stage, "again-w", folder.path(), "keep");
 
     for program in &killed {
         assert_eq!(
-            known_end("a lost task says so", async || program.finished().await).await,
+            known_end("the task is reported as lost", async || program.finished().await).await,
             Err(TaskError::Lost)
         );
     }
     for (program, number) in short.iter().zip(60..) {
-        let finished = known_end("the end comes", async || program.finished().await).await.unwrap();
+        let finished =
+            known_end("the exit status is reported", async || program.finished().await).await.unwrap();
         assert_eq!(
             (finished.exit, finished.last_lines),
             (Exit::Code(number), vec!["ready".into(), "last".into()])
@@ -148,15 +152,15 @@ async fn of_twenty_programs_those_that_are_to_be_kept_are_there_again_and_the_ot
         assert_eq!(state, LogState::Ended(Exit::Code(number)));
         assert_numbered(&log);
         let whole = async || stage.listener.told_through(program) == log.len() as u64;
-        until("every byte was told", whole).await;
+        until("all output has arrived as events", whole).await;
     }
     for program in writers.iter().chain(&readers).chain(&short) {
-        until("each says once that it was kept", async || kept(&stage, program) == 1).await;
+        until("each kept task emits one `Kept` event", async || kept(&stage, program) == 1).await;
     }
     assert!(killed.iter().all(|program| kept(&stage, program) == 0));
     let all = [&kept_marker, &short_marker, &killed_marker];
     until("no process is left", async || all.iter().all(|marker| processes(marker).is_empty())).await;
-    until("nor a supervisor", async || holders(&real) == 0).await;
+    until("no supervisor is left", async || holders(&real) == 0).await;
     stage.cluster.shutdown().await;
 }
 
@@ -174,17 +178,17 @@ async fn a_worker_that_stops_in_order_leaves_what_is_to_be_kept_and_stops_the_re
     says(&stage, &kept, "ready\n").await;
     says(&stage, &stopped, "ready\n").await;
     worker.stop();
-    assert!(processes(&stops).is_empty(), "it was stopped, and waited for");
+    assert!(processes(&stops).is_empty(), "the worker should stop the program and wait for it");
     assert_eq!(processes(&keeps).len(), 1);
     let mut worker = Apart::start(&stage, "order-w", folder.path(), "keep");
-    // Whoever asks while the worker is away is told so.
-    first("it goes on", async || kept.write("after\n").await.ok()).await;
+    // Calls fail until the worker is back, so retry.
+    first("the kept program accepts input", async || kept.write("after\n").await.ok()).await;
     says(&stage, &kept, "got after\n").await;
 
-    // And once more, without a word.
+    // Restart again, this time after a crash.
     worker.kill();
     let _again = Apart::start(&stage, "order-w", folder.path(), "keep");
-    first("it goes on again", async || kept.write("again\n").await.ok()).await;
+    first("the kept program accepts input again", async || kept.write("again\n").await.ok()).await;
     says(&stage, &kept, "got again\n").await;
     kept.close_stdin().await.unwrap();
     assert_eq!(finished(&kept).await, Exit::Code(5));
@@ -204,7 +208,7 @@ async fn what_was_told_to_stop_is_not_kept_and_what_may_not_be_kept_any_more_is_
     let program = start(&stage, "told-w", &deaf(&killed)).await;
     says(&stage, &program, "ready\n").await;
     program.task().kill().await.unwrap();
-    until("what was killed is gone", async || processes(&killed).is_empty()).await;
+    until("the killed program is gone", async || processes(&killed).is_empty()).await;
 
     let (stopped, kept) =
         (start(&stage, "told-w", &deaf(&told)).await, start(&stage, "told-w", &deaf(&left)).await);
@@ -213,16 +217,16 @@ async fn what_was_told_to_stop_is_not_kept_and_what_may_not_be_kept_any_more_is_
     stopped.task().stop(Duration::from_secs(3_600)).await.unwrap();
     stopped.signal(28).await.unwrap();
     worker.kill();
-    until("it is gone with the worker", async || processes(&told).is_empty()).await;
+    until("the stopping program dies with the worker", async || processes(&told).is_empty()).await;
     assert!(!processes(&left).is_empty());
     let _again = Apart::start(&stage, "told-w", folder.path(), "kill");
     for program in [&stopped, &kept] {
         assert_eq!(finished(program).await, Exit::Signal(9));
     }
     let refused = start(&stage, "told-w", &deaf(&left)).await;
-    let refused = soon("it is refused", refused.finished()).await;
+    let refused = soon("the new kept program is refused", refused.finished()).await;
     assert_eq!(refused, Err(TaskError::Failed(ProcessError::KeepNotAllowed)));
-    until("none is left", async || processes(&left).is_empty()).await;
+    until("no process is left", async || processes(&left).is_empty()).await;
     stage.cluster.shutdown().await;
 }
 
@@ -237,7 +241,7 @@ async fn a_supervisor_that_dies_while_its_worker_is_away_takes_its_program_with_
     says(&stage, &program, "\n").await;
     let said = super::stage::text(&stage.listener.said(&program), phalanx_drivers::process::Stream::Stdout);
     let parent = said.trim().strip_prefix("parent ").unwrap();
-    until("it sleeps", async || !processes(&sleeps).is_empty()).await;
+    until("the `sleep` process runs", async || !processes(&sleeps).is_empty()).await;
     worker.kill();
     assert!(Command::new("kill").args(["-KILL", parent]).status().unwrap().success());
     until("no process is left", async || processes(&sleeps).is_empty()).await;
@@ -245,12 +249,12 @@ async fn a_supervisor_that_dies_while_its_worker_is_away_takes_its_program_with_
     let end = known_end("the task ends", async || program.finished().await).await;
     assert!(matches!(end, Err(TaskError::Failed(ProcessError::SupervisorLost(_)))), "{end:?}");
 
-    // An end is told once: the boot after that knows nothing of it.
+    // The exit status is reported only once. After another restart the worker does not know the task.
     again.kill();
     let _third = Apart::start(&stage, "alone-w", folder.path(), "keep");
     let id = NodeId::new("alone-w").unwrap();
     let generation = stage.cluster.controls().next().unwrap().worker(id);
-    first("the third one is there", async || generation.info().await.ok()).await;
-    until("it is lost there", async || program.finished().await == Err(TaskError::Lost)).await;
+    first("the third worker process responds", async || generation.info().await.ok()).await;
+    until("the task is reported as lost", async || program.finished().await == Err(TaskError::Lost)).await;
     stage.cluster.shutdown().await;
 }

@@ -1,5 +1,5 @@
-//! Programs as tasks: what they write comes whole and in order, what they are told reaches them, how they end is exact, and
-//! nothing of them is left behind.
+//! The process driver, which runs programs as tasks. Output arrives complete and in order, input and signals
+//! reach the program, the exit status is exact, and no process is left behind.
 
 mod apart;
 mod attached;

@@ -1,4 +1,4 @@
-//! What the policy of a worker allows, and what a program is given.
+//! A worker's policy restricts which programs run, and with which environment, user and limits.
 
 use phalanx::{CallError, Reason, TaskError};
 use phalanx_drivers::process::{
@@ -36,7 +36,7 @@ async fn nothing_runs_that_is_not_allowed() {
     let log = program.follow(0, std::time::Duration::ZERO).await;
     assert_eq!(log, Err(CallError::Failed(ProcessError::NoSuchLog)));
 
-    // A worker whose program has not registered the class runs nothing at all.
+    // A worker that has not registered the job class runs no programs at all.
     let control = stage().cluster.controls().next().unwrap();
     let nobody = control.worker(control.id().clone());
     nobody.request::<Probe>(Ask::Echo(stage().cluster.ledger.number(), String::new())).await.unwrap();
@@ -64,13 +64,14 @@ async fn a_program_gets_what_is_given_and_nothing_else() {
     let real = |path: &std::path::Path| std::fs::canonicalize(path).unwrap().display().to_string();
     assert_eq!(lines(Run::new("pwd")).await, [real(&root)]);
     assert_eq!(lines(Run::new("pwd").folder(inner.display().to_string())).await, [real(&inner)]);
-    // Nothing that the worker has opened is open in it; what whoever started these tests left open for all is.
+    // The program inherits none of the worker's descriptors, except inheritable ones that the test runner
+    // left open.
     let open = lines(shell("cd /proc/self/fd; echo *").folder(real(&root))).await;
     let open: Vec<&str> = open[0].split(' ').filter(|number| !is_left_open(number)).collect();
     assert!(open.iter().all(|number| ["0", "1", "2", "3"].contains(number)), "{open:?}");
 }
 
-/// Whether something is open under this number in this process that is meant for other programs too.
+/// Returns whether this process has descriptor `number` open without the close-on-exec flag.
 fn is_left_open(number: &str) -> bool {
     const CLOSE_ON_EXEC: u32 = 0o2_000_000;
     let text = std::fs::read_to_string(format!("/proc/self/fdinfo/{number}")).unwrap_or_default();
@@ -92,7 +93,7 @@ async fn limits_are_in_force_and_told() {
     let run = shell("ulimit -v; ulimit -t; ulimit -n; ulimit -c").limits(limits);
     let program = stage().run(WORKER, run).await;
     assert_eq!(finished(&program).await.unwrap().last_lines, ["524288", "7", "33", "0"]);
-    let said = stage().listener.wait(&program, "it starts", |said| !said.is_empty()).await;
+    let said = stage().listener.wait(&program, "the program starts", |said| !said.is_empty()).await;
     let Said::Started { in_force, .. } = &said[0] else { panic!("{said:?}") };
     let expected = InForce {
         limits,
@@ -101,9 +102,9 @@ async fn limits_are_in_force_and_told() {
         cpu_percent: Means::Nothing,
         others: Means::Rlimit,
     };
-    assert_eq!(*in_force, expected, "this worker makes no control groups");
+    assert_eq!(*in_force, expected, "this worker should not use cgroups");
     let log = stage().worker(WORKER).task_details(program.task().id()).await.unwrap().unwrap().log;
-    assert!(matches!(&log[..], [line] if line.contains("cpu-percent = 50 is not in force")), "{log:?}");
+    assert!(matches!(&log[..], [line] if line.contains("cpu-percent = 50 is not enforced")), "{log:?}");
     let limits = Limits { cpu_seconds: Some(1), ..Limits::default() };
     let program = stage().run(WORKER, shell("while :; do :; done").limits(limits)).await;
     assert_eq!(finished(&program).await.unwrap().exit, Exit::Signal(9));
@@ -114,7 +115,7 @@ async fn so_many_programs_run_at_one_time() {
     let first = stage().run(FEW, shell("read x").open_stdin()).await;
     let second = stage().run(FEW, shell("read x").open_stdin()).await;
     for program in [&first, &second] {
-        stage().listener.wait(program, "it starts", |said| !said.is_empty()).await;
+        stage().listener.wait(program, "the program starts", |said| !said.is_empty()).await;
     }
     let third = stage().shell(FEW, "exit 0").await;
     assert_eq!(finished(&third).await, Err(TaskError::Failed(ProcessError::TooMany(2))));
@@ -144,25 +145,29 @@ async fn what_cannot_be_started_says_why() {
     stage.cluster.shutdown().await;
 }
 
-/// Starts a worker whose programs may make three processes, and returns what held them to it.
+/// Starts a worker and checks that it limits a program to three processes. Returns the fixture and the
+/// mechanism that enforced the limit.
 async fn held_to_three(name: &str, folder: &std::path::Path, policy: Policy) -> (Stage, Means) {
     let stage = Stage::start(&format!("{name}-c"), folder.to_owned(), [(name, policy)]).await;
-    // Only the number of processes: memory groups are for whoever made this machine.
+    // Limit only the process count, because the test machine may not allow creating memory cgroups.
     let limits = Limits { processes: Some(3), ..Limits::default() };
     let script = "for i in 1 2 3 4 5 6; do sleep 5 & done; echo all";
     let program = stage.run(name, shell(script).limits(limits)).await;
     let end = finished(&program).await.unwrap();
-    assert!(!end.last_lines.contains(&"all".to_owned()), "a shell gives up where it cannot fork: {end:?}");
+    assert!(
+        !end.last_lines.contains(&"all".to_owned()),
+        "the shell should exit when it cannot fork: {end:?}"
+    );
     let means = means(&stage, &program).await.processes;
     (stage, means)
 }
 
-/// Needs root.
+/// Requires root.
 #[tokio::test(flavor = "multi_thread")]
 async fn as_another_user_programs_run_where_the_worker_says_so() {
     let folder = tempfile::tempdir().unwrap();
     let nobody = policy(&folder.path().join("nobody")).run_as(65_534, 65_534).supplementary_groups([54_322]);
-    // A folder that another user may enter.
+    // The other user must be able to enter the working directory.
     std::os::unix::fs::chown(folder.path().join("nobody/root"), Some(65_534), Some(65_534)).unwrap();
     set_open(folder.path());
     let (stage, means) = held_to_three("user-w", folder.path(), nobody).await;
@@ -172,7 +177,7 @@ async fn as_another_user_programs_run_where_the_worker_says_so() {
     stage.cluster.shutdown().await;
 }
 
-/// Needs a machine that lets root make control groups.
+/// Requires root and a writable cgroup hierarchy.
 #[tokio::test(flavor = "multi_thread")]
 async fn in_control_groups_programs_are_held_and_none_is_left() {
     let folder = tempfile::tempdir().unwrap();
@@ -184,7 +189,7 @@ async fn in_control_groups_programs_are_held_and_none_is_left() {
     for hierarchy in ["/sys/fs/cgroup/pids", "/sys/fs/cgroup"] {
         let parent = std::path::Path::new(hierarchy).join(&group);
         if parent.exists() {
-            // Fails unless the groups of the tasks are gone.
+            // This fails if any task's cgroup remains.
             std::fs::remove_dir(parent).unwrap();
         }
     }
@@ -196,7 +201,7 @@ fn set_open(folder: &std::path::Path) {
 }
 
 async fn means(stage: &Stage, program: &Program) -> InForce {
-    let said = stage.listener.wait(program, "it starts", |said| !said.is_empty()).await;
+    let said = stage.listener.wait(program, "the program starts", |said| !said.is_empty()).await;
     let Said::Started { in_force, .. } = &said[0] else { panic!("{said:?}") };
     *in_force
 }

@@ -1,4 +1,4 @@
-//! A cluster whose workers run programs, and what its control node has heard of them.
+//! The fixture for the process tests: a cluster whose workers run programs, and a log of their events.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,10 +11,10 @@ use tests::{Cluster, soon};
 use tokio::runtime::Builder;
 use tokio::sync::watch;
 
-/// What was heard: an event of a task, or that some are missing.
+/// An entry of the event log: the task, the sequence number, and the event, or `None` for a gap.
 type Heard = (TaskId, u64, Option<Said>);
 
-/// Writes down what programs say.
+/// An event handler that records the events of all programs.
 #[derive(Clone, Default)]
 pub(crate) struct Listener(watch::Sender<Vec<Heard>>);
 
@@ -31,20 +31,22 @@ impl EventHandler<Process> for Listener {
 }
 
 impl Listener {
-    /// All that a task has said, in order and without repeats.
+    /// Returns a program's events in order, without redeliveries.
     pub(crate) fn said(&self, program: &Program) -> Vec<Said> {
         let mut last = 0;
         let mut said = Vec::new();
         for (task, sequence, event) in self.0.borrow().iter() {
             if task == program.task().id() && *sequence > last {
                 last = *sequence;
-                said.push(event.clone().expect("the control node is here, so that nothing overflows"));
+                said.push(
+                    event.clone().expect("the outbox does not overflow while the control node is connected"),
+                );
             }
         }
         said
     }
 
-    /// All that has come of a task, whatever the boot of its worker, also what came again.
+    /// Returns all of a program's events across worker restarts, including redeliveries.
     pub(crate) fn all(&self, program: &Program) -> Vec<Said> {
         let heard = self.0.borrow();
         heard
@@ -54,7 +56,8 @@ impl Listener {
             .collect()
     }
 
-    /// How far the output of a task was told from its start without a hole, whatever came again.
+    /// Returns the offset up to which the program's output events are contiguous from the start. Duplicates
+    /// are ignored.
     pub(crate) fn told_through(&self, program: &Program) -> u64 {
         let mut ranges: Vec<(u64, u64)> = self
             .all(program)
@@ -68,7 +71,7 @@ impl Listener {
         ranges.into_iter().fold(0, |end, (from, to)| if from <= end { end.max(to) } else { end })
     }
 
-    /// Waits until what a task has said is as it should be.
+    /// Waits until the program's events satisfy `holds`, and returns them.
     pub(crate) async fn wait(
         &self,
         program: &Program,
@@ -89,14 +92,14 @@ impl Listener {
         .await
     }
 
-    /// Waits until a task has written this to a stream, from its start.
+    /// Waits until the program's entire output on `stream` equals `expected`.
     pub(crate) async fn wait_text(&self, program: &Program, stream: Stream, expected: &str) {
         self.wait(program, &format!("{expected:?} on {stream:?}"), |said| text(said, stream) == expected)
             .await;
     }
 }
 
-/// All that was written to a stream.
+/// Returns the text that these events carry for one output stream.
 pub(crate) fn text(said: &[Said], of: Stream) -> String {
     let mut bytes = Vec::new();
     for said in said {
@@ -108,12 +111,12 @@ pub(crate) fn text(said: &[Said], of: Stream) -> String {
     String::from_utf8(bytes).unwrap()
 }
 
-/// Holds programs: any program that calls `supervise_if_asked` does.
+/// Returns the supervisor for programs. Any executable that calls `supervise_if_asked` can serve as one.
 pub(crate) fn supervisor() -> Supervisor {
     Supervisor::Program(env!("CARGO_BIN_EXE_program-worker").into())
 }
 
-/// A policy that allows what these scenarios run, in a folder of its own.
+/// Returns a policy that allows the programs that these tests run, with its logs and root under `directory`.
 pub(crate) fn policy(folder: &Path) -> Policy {
     let policy = Policy::new(folder.join("logs"), supervisor()).allow_root(folder.join("root"));
     fs::create_dir_all(folder.join("root")).unwrap();
@@ -122,7 +125,7 @@ pub(crate) fn policy(folder: &Path) -> Policy {
         .fold(policy, Policy::allow_program)
 }
 
-/// A cluster of one control node, and of workers that run programs.
+/// A cluster of one control node and workers that run programs.
 pub(crate) struct Stage {
     pub(crate) cluster: Cluster,
     pub(crate) listener: Listener,
@@ -130,7 +133,7 @@ pub(crate) struct Stage {
 }
 
 impl Stage {
-    /// Starts it, with a worker of each of these names and policies.
+    /// Starts the cluster, with one worker for each name and policy in `workers`.
     pub(crate) async fn start(
         control: &str,
         folder: PathBuf,
@@ -139,7 +142,7 @@ impl Stage {
         Self::start_with(Cluster::config(), control, folder, workers).await
     }
 
-    /// The same with other timing on every node.
+    /// Starts the cluster like [`Self::start`], with `config` on every node.
     pub(crate) async fn start_with(
         config: Config,
         control: &str,
@@ -160,38 +163,38 @@ impl Stage {
         Self { cluster, listener, folder }
     }
 
-    /// A worker, by its name.
+    /// Returns a handle to the named worker.
     pub(crate) fn worker(&self, name: &str) -> WorkerHandle {
         let control = self.cluster.controls().next().unwrap();
         control.worker(NodeId::new(name).unwrap())
     }
 
-    /// Starts a program.
+    /// Starts a program on the named worker.
     pub(crate) async fn run(&self, worker: &str, program: Run) -> Program {
-        soon("a program starts", run(&self.worker(worker), program)).await.unwrap()
+        soon("the program starts", run(&self.worker(worker), program)).await.unwrap()
     }
 
-    /// Starts a shell with this script.
+    /// Starts a shell script on the named worker.
     pub(crate) async fn shell(&self, worker: &str, script: &str) -> Program {
         self.run(worker, shell(script)).await
     }
 }
 
-/// A shell with this script, and the usual places of programs.
+/// Returns a request to run `script` in a shell with a standard `PATH`.
 pub(crate) fn shell(script: &str) -> Run {
     Run::new("sh").arguments(["-c", script]).environment("PATH", "/usr/bin:/bin")
 }
 
-/// The worker that all scenarios here share: it allows everything that they run, without limits.
+/// The name of the shared worker that has the default limits.
 pub(crate) const WORKER: &str = "programs-w";
 
-/// The same with the smallest log, and few bytes of events.
+/// The name of the shared worker that has the smallest allowed log and a low event rate limit.
 pub(crate) const CAPPED: &str = "programs-capped";
 
-/// The same with two programs at one time.
+/// The name of the shared worker that runs at most two programs at a time.
 pub(crate) const FEW: &str = "programs-few";
 
-/// The stage that the scenarios here share.
+/// Returns the fixture that the process tests share, starting it on first use.
 pub(crate) fn stage() -> &'static Stage {
     static STAGE: OnceLock<Stage> = OnceLock::new();
     STAGE.get_or_init(|| {
@@ -209,16 +212,16 @@ pub(crate) fn stage() -> &'static Stage {
             }
         };
         std::thread::spawn(run);
-        started.recv().expect("the stage is set")
+        started.recv().expect("the shared fixture starts")
     })
 }
 
-/// A duration that no other process here sleeps for, so that a process is known by it.
+/// Returns a unique `sleep` duration, which identifies a test's processes by their command line.
 pub(crate) fn marker(number: u32) -> String {
     format!("4000.{}{number:03}", std::process::id())
 }
 
-/// The processes that have this among their arguments and have not ended.
+/// Returns the PIDs of the live processes that have `marker` as an argument.
 pub(crate) fn processes(marker: &str) -> Vec<u32> {
     let mut found = Vec::new();
     for entry in fs::read_dir("/proc").unwrap().flatten() {

@@ -1,4 +1,4 @@
-//! The three streams of a program.
+//! A program's standard input, output and error.
 
 use std::time::Duration;
 
@@ -14,7 +14,8 @@ const PATIENCE: Duration = Duration::from_secs(20);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn output_comes_in_order_with_offsets_and_the_two_streams_apart() {
-    // Each line waits until the one before was heard: so the order of the two streams is known.
+    // The script writes each line only after the test has received the previous one, which fixes the order
+    // across the two streams.
     let script = "echo one; read x; echo two >&2; read x; printf three; read x; echo four >&2";
     let program = stage().run(WORKER, shell(script).open_stdin()).await;
     let listener = &stage().listener;
@@ -27,10 +28,15 @@ async fn output_comes_in_order_with_offsets_and_the_two_streams_apart() {
     let finished = soon("the program ends", program.finished()).await.unwrap();
     assert_eq!(finished.exit, Exit::Code(0));
     assert_eq!((finished.stdout_bytes, finished.stderr_bytes), (9, 9));
-    assert_eq!(finished.last_lines, ["one", "two", "four", "three"], "a line counts when it ends");
+    assert_eq!(
+        finished.last_lines,
+        ["one", "two", "four", "three"],
+        "lines should be ordered by when they end"
+    );
 
-    let said =
-        listener.wait(&program, "all output", |said| text(said, Stream::Stderr) == "two\nfour\n").await;
+    let said = listener
+        .wait(&program, "all output arrives", |said| text(said, Stream::Stderr) == "two\nfour\n")
+        .await;
     let [Said::Started { pid, folder, .. }, output @ ..] = said.as_slice() else { panic!("{said:?}") };
     assert!(*pid > 1);
     assert!(folder.ends_with("general/root"), "{folder}");
@@ -45,7 +51,7 @@ async fn output_comes_in_order_with_offsets_and_the_two_streams_apart() {
     assert_eq!(offset, 18);
     assert_eq!(streams, [Stream::Stdout, Stream::Stderr, Stream::Stdout, Stream::Stderr]);
 
-    // The log says the same, from any offset, after the end.
+    // After the program ends, the log returns the same output from any offset.
     let page = program.follow(0, PATIENCE).await.unwrap();
     let logged: Vec<Said> = page.chunks.iter().cloned().map(Said::Output).collect();
     assert_eq!(logged, output);
@@ -84,7 +90,7 @@ async fn input_is_at_its_end_unless_it_was_asked_for() {
     let program = stage().shell(WORKER, "sleep 30").await;
     assert_eq!(program.write("x").await, Err(CallError::Failed(ProcessError::StdinClosed)));
     program.signal(9).await.unwrap();
-    soon("it is killed", program.finished()).await.unwrap();
+    soon("the program is killed", program.finished()).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -102,7 +108,7 @@ async fn a_program_that_does_not_read_takes_only_so_much_and_still_hears_signals
     let too_large = program.write(vec![0; WRITE_BYTES_MAX + 1]).await;
     assert!(matches!(too_large, Err(CallError::Failed(ProcessError::Invalid(_)))), "{too_large:?}");
     program.signal(15).await.unwrap();
-    let finished = soon("it hears the signal", program.finished()).await.unwrap();
+    let finished = soon("the signal ends the program", program.finished()).await.unwrap();
     assert_eq!(finished.exit, Exit::Signal(15));
 }
 
@@ -111,18 +117,21 @@ async fn a_program_that_closes_its_input_says_so() {
     let program = stage().run(WORKER, shell("exec <&-; echo closed; sleep 30").open_stdin()).await;
     stage().listener.wait_text(&program, Stream::Stdout, "closed\n").await;
     program.write("x").await.unwrap();
-    stage().listener.wait(&program, "it is told", |said| said.contains(&Said::StdinClosed)).await;
+    stage()
+        .listener
+        .wait(&program, "the closed stdin is reported", |said| said.contains(&Said::StdinClosed))
+        .await;
     assert_eq!(program.write("x").await, Err(CallError::Failed(ProcessError::StdinClosed)));
     program.signal(9).await.unwrap();
-    soon("it is killed", program.finished()).await.unwrap();
+    soon("the program is killed", program.finished()).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reader_of_the_log_waits_for_what_comes() {
     let run = shell("read x; echo $x; read x").open_stdin().without_output_events();
     let program = stage().run(WORKER, run).await;
-    // The log is there once the program has started.
-    stage().listener.wait(&program, "it starts", |said| !said.is_empty()).await;
+    // The log exists once the program has started.
+    stage().listener.wait(&program, "the program starts", |said| !said.is_empty()).await;
     let empty = program.follow(0, Duration::ZERO).await.unwrap();
     assert_eq!((empty.chunks.len(), empty.next, empty.state), (0, 0, LogState::GoesOn));
     let reading = tokio::spawn({
@@ -130,16 +139,16 @@ async fn a_reader_of_the_log_waits_for_what_comes() {
         async move { program.follow(0, PATIENCE).await }
     });
     program.write("hello\n").await.unwrap();
-    let page = soon("the reader is woken", reading).await.unwrap().unwrap();
+    let page = soon("the reader gets the new output", reading).await.unwrap().unwrap();
     assert_eq!(&page.chunks[0].bytes[..], b"hello\n");
     let reading = tokio::spawn({
         let program = program.clone();
         async move { program.follow(6, PATIENCE).await }
     });
     program.close_stdin().await.unwrap();
-    let page = soon("the reader hears of the end", reading).await.unwrap().unwrap();
+    let page = soon("the reader sees the program end", reading).await.unwrap().unwrap();
     assert_eq!((page.chunks.len(), page.next, page.state), (0, 6, LogState::Ended(Exit::Code(1))));
-    let finished = soon("it ends", program.finished()).await.unwrap();
+    let finished = soon("the program ends", program.finished()).await.unwrap();
     assert_eq!((finished.exit, finished.last_lines), (Exit::Code(1), vec!["hello".to_owned()]));
-    assert_eq!(stage().listener.said(&program).len(), 1, "no output was asked for");
+    assert_eq!(stage().listener.said(&program).len(), 1, "there should be no output events");
 }

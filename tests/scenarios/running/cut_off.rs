@@ -1,4 +1,4 @@
-//! A worker that is cut off for a while, and runs on.
+//! A worker that keeps running during a temporary network partition.
 
 use std::io::{self, IoSliceMut};
 use std::net::SocketAddr;
@@ -13,7 +13,7 @@ use tests::within;
 
 use super::*;
 
-/// The system's network, which carries nothing while it is cut.
+/// The real network, with a switch that makes it drop all datagrams.
 #[derive(Clone, Default)]
 struct Wire(Arc<AtomicBool>);
 
@@ -73,7 +73,7 @@ impl Stage {
     }
 }
 
-/// It takes the control node many seconds to give up the worker.
+/// The deadline is much shorter than the time that the control node needs to declare the worker dead.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deadline_holds_while_the_worker_is_silent() {
     let (mut stage, wire) = (Stage::start(&[]).await, Wire::default());
@@ -81,7 +81,7 @@ async fn a_deadline_holds_while_the_worker_is_silent() {
     stage.control().wait_for_workers(&fit(), 1).await.unwrap();
     wire.0.store(true, Relaxed);
     let run = stage.control().run::<Square>(Number::new(5)).deadline(Duration::from_millis(300));
-    let late = within(Duration::from_secs(6), "the deadline is told", run.into_future()).await;
+    let late = within(Duration::from_secs(6), "the deadline is reported", run.into_future()).await;
     assert!(matches!(late, Err(RunError::TooLate)), "{late:?}");
     wire.0.store(false, Relaxed);
     stage.cluster.shutdown().await;
@@ -104,15 +104,15 @@ async fn the_earlier_attempt_is_stopped_when_its_worker_is_back() {
     control.wait_for_workers(&fit(), 2).await.unwrap();
 
     wire.0.store(true, Relaxed);
-    until("the other worker has it too", async || stage.begun(ENDLESS) == 2).await;
-    assert!(stage.log.0.borrow().stopped.is_empty(), "the first worker is out of reach");
+    until("the task restarts on the other worker", async || stage.begun(ENDLESS) == 2).await;
+    assert!(stage.log.0.borrow().stopped.is_empty(), "the first worker should be unreachable");
     wire.0.store(false, Relaxed);
     stage.stopped(ENDLESS).await;
     let stopped: Vec<String> =
         stage.log.0.borrow().stopped.iter().map(|(_, worker)| worker.to_string()).collect();
-    assert_eq!(stopped, ["ant"], "the later attempt goes on");
+    assert_eq!(stopped, ["ant"], "the later attempt should keep running");
     assert!(!run.is_finished());
     run.abort();
-    until("the later one is stopped too", async || stage.log.0.borrow().stopped.len() == 2).await;
+    until("the later attempt is stopped too", async || stage.log.0.borrow().stopped.len() == 2).await;
     stage.cluster.shutdown().await;
 }

@@ -1,4 +1,4 @@
-//! Work whose place does not matter: `run` and `map` on real nodes, with workers that are lost on the way.
+//! `Control::run` and `Control::map` on real nodes, including the loss of workers while tasks run.
 
 mod cut_off;
 
@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use tests::{Cluster, soon, until};
 use tokio::sync::watch;
 
-/// Squares numbers.
+/// A job class whose task squares a number.
 struct Square;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,14 +33,14 @@ impl Number {
     }
 }
 
-/// It is no number to be squared.
+/// The error of a task whose input is [`WRONG`], or that was stopped.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Odd;
 
-/// Tasks with this number never end by themselves.
+/// The input that makes a task run until it is stopped.
 const ENDLESS: u64 = u64::MAX;
 
-/// Tasks with this number fail.
+/// The input that makes a task fail.
 const WRONG: u64 = u64::MAX - 1;
 
 impl JobClass for Square {
@@ -56,28 +56,28 @@ impl JobClass for Square {
     type Error = Odd;
 }
 
-/// What workers have begun and ended.
+/// A shared record of the tasks that the workers have started and stopped.
 #[derive(Clone, Default)]
 struct Log(Arc<watch::Sender<Books>>);
 
 #[derive(Default)]
 struct Books {
-    /// The workers on which each number was begun.
+    /// The workers that started a task for each input.
     begun: BTreeMap<u64, Vec<NodeId>>,
-    /// Those that were told to stop.
+    /// The input and worker of each task that received a stop signal.
     stopped: Vec<(u64, NodeId)>,
-    /// The most tasks that one worker had at one time.
+    /// The current number of tasks on each worker. `peak` is the highest value seen.
     running: BTreeMap<NodeId, u32>,
     most: u32,
 }
 
 struct Squarer {
     log: Log,
-    /// Where tasks do not end.
+    /// The names of the workers on which tasks run until they are stopped.
     stuck: Arc<Mutex<BTreeSet<String>>>,
 }
 
-/// A task that runs, until it is dropped.
+/// A guard that counts a task as running until it is dropped.
 struct Running(Log, NodeId);
 
 impl Running {
@@ -165,7 +165,7 @@ impl Stage {
     async fn stopped(&self, number: u64) {
         let mut books = self.log.0.subscribe();
         let is_stopped = books.wait_for(|books| books.stopped.iter().any(|(stopped, _)| *stopped == number));
-        drop(soon("the task is told to stop", is_stopped).await);
+        drop(soon("the task receives a stop signal", is_stopped).await);
     }
 }
 
@@ -173,7 +173,8 @@ fn fit() -> Requirements {
     Requirements { selector: "crew".parse().unwrap(), ..Requirements::default() }
 }
 
-/// After half of the tasks one of three workers ends no task any more; it is lost when it has as many as it takes.
+/// Halfway through, one of three workers stops finishing tasks. It crashes once it has reached its task
+/// limit.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_map_survives_the_loss_of_a_worker_and_each_result_is_there_once() {
     const COUNT: u64 = 600;
@@ -191,12 +192,13 @@ async fn a_map_survives_the_loss_of_a_worker_and_each_result_is_there_once() {
         if is_full && outputs.len() > COUNT as usize / 2 && stage.cluster.workers().count() == 3 {
             drop(stage.cluster.take_worker("bee"));
         }
-        let (number, output) = soon("the next result", results.next()).await.expect("one for each task");
+        let (number, output) =
+            soon("the next result arrives", results.next()).await.expect("there is one result per task");
         assert_eq!(output.unwrap(), number * number);
         assert!(outputs.insert(number), "{number} came twice");
     }
     assert!(results.next().await.is_none());
-    assert_eq!(stage.cluster.workers().count(), 2, "the worker was lost on the way");
+    assert_eq!(stage.cluster.workers().count(), 2, "one worker should have been lost during the map");
     let progress = *progress.borrow();
     assert_eq!(
         (progress.total, progress.begun, progress.done, progress.failed),
@@ -214,19 +216,19 @@ async fn a_run_starts_once_unless_it_may_start_again() {
     let control = stage.control().clone();
     assert_eq!(control.run::<Square>(Number::new(7)).await.unwrap(), 49);
 
-    // The worker is lost, and the caller has not said that the task may run twice.
+    // The worker crashes, and the caller has not allowed restarts.
     let lost =
         tokio::spawn(control.run::<Square>(Number::new(ENDLESS)).patience(Duration::ZERO).into_future());
     until("the task runs", async || stage.begun(ENDLESS) == 1).await;
     drop(stage.cluster.take_worker("ant"));
-    let error = soon("the loss is told", lost).await.unwrap().unwrap_err();
+    let error = soon("the loss is reported", lost).await.unwrap().unwrap_err();
     assert!(
         matches!(&error, RunError::Lost { worker, restarts: 0, .. } if worker.as_str() == "ant"),
         "{error}"
     );
     assert!(error.to_string().contains("restarts"), "{error}");
 
-    // A worker that shuts down tells its tasks to stop: what may start again does so elsewhere.
+    // A worker that shuts down stops its tasks. A task that allows restarts then starts on another worker.
     stage.add("bee").await;
     control.wait_for_workers(&fit(), 1).await.unwrap();
     stage.get_stuck("bee");
@@ -235,7 +237,7 @@ async fn a_run_starts_once_unless_it_may_start_again() {
     stage.add("cat").await;
     stage.cluster.take_worker("bee").shutdown().await;
     assert_eq!(soon("another worker takes over", moved).await.unwrap().unwrap(), 64);
-    assert_eq!(stage.begun(ENDLESS), 1, "it has started once");
+    assert_eq!(stage.begun(ENDLESS), 1, "the task should have started only once");
     stage.cluster.shutdown().await;
 }
 
@@ -244,7 +246,7 @@ async fn what_nobody_waits_for_is_stopped_and_errors_say_what_to_do() {
     let stage = Stage::start(&["ant", "bee"]).await;
     let control = stage.control();
 
-    // A caller that goes away, and one whose time is over.
+    // The task is stopped when its caller is dropped, and when its deadline passes.
     let dropped = tokio::spawn(control.run::<Square>(Number::new(ENDLESS)).into_future());
     until("the task runs", async || stage.begun(ENDLESS) == 1).await;
     dropped.abort();
@@ -256,14 +258,14 @@ async fn what_nobody_waits_for_is_stopped_and_errors_say_what_to_do() {
     stage.stopped(5).await;
     stage.stuck.lock().unwrap().clear();
 
-    // The first error of a map stops the rest; or each task has its own.
+    // By default the first error ends a map. With `all`, each task has its own result.
     let numbers = || [2, WRONG, 3].map(Number::new);
     let error = control.map::<Square>(numbers()).await.unwrap_err();
     assert_eq!((error.number, error.to_string().contains("Odd")), (1, true), "{error}");
     let all = control.map::<Square>(numbers()).all().await;
     assert!(matches!(&all[..], [Ok(4), Err(RunError::Failed { error: Odd, .. }), Ok(9)]), "{all:?}");
 
-    // What cannot travel is not sent.
+    // An input that cannot be serialized is not sent.
     let error = control.run::<Square>(Number { number: 1, title: None }).await.unwrap_err();
     assert!(matches!(error, RunError::Payload(PayloadError::FieldLeftOut { field: "title", .. })), "{error}");
     let worker = control.worker(stage.cluster.worker("ant").id());
@@ -274,7 +276,8 @@ async fn what_nobody_waits_for_is_stopped_and_errors_say_what_to_do() {
     }
     assert_eq!(stage.begun(1), 0);
 
-    // Where no worker fits, the reasons are there at once; and after a while where too few do.
+    // If no worker is eligible, the reasons are returned immediately. If too few are, they are returned after
+    // the timeout.
     let gpu = Requirements { selector: "gpu".parse().unwrap(), ..Requirements::default() };
     let error = control.run::<Square>(Number::new(1)).requirements(gpu.clone()).await.unwrap_err();
     assert_eq!(
@@ -287,7 +290,7 @@ async fn what_nobody_waits_for_is_stopped_and_errors_say_what_to_do() {
     stage.cluster.shutdown().await;
 }
 
-/// These are more than may wait for workers that are away.
+/// The map has more tasks than the limit on stop requests that can be queued for disconnected workers.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_large_map_that_is_dropped_leaves_no_task_behind() {
     const COUNT: u32 = 2_000;
@@ -299,11 +302,12 @@ async fn a_large_map_that_is_dropped_leaves_no_task_behind() {
     let running = || stage.log.0.borrow().running.values().sum::<u32>();
     until("all tasks run", async || running() == COUNT).await;
     map.abort();
-    until("each task is told to stop", async || running() == 0).await;
+    until("every task is stopped", async || running() == 0).await;
     stage.cluster.shutdown().await;
 }
 
-/// The iterator is asked for no more than there is room for, so that a million tasks need no memory.
+/// A map pulls inputs from its iterator only as capacity allows, so its memory use does not grow with their
+/// number.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_map_takes_its_tasks_when_there_is_room() {
     let stage = Stage::start(&["ant", "bee"]).await;
@@ -316,7 +320,7 @@ async fn a_map_takes_its_tasks_when_there_is_room() {
     for number in 0..200_u64 {
         assert_eq!(results.next().await.unwrap().unwrap(), number * number);
         let taken = taken.load(Relaxed);
-        assert!(taken <= number + 16, "{taken} were taken for {number}");
+        assert!(taken <= number + 16, "{taken} inputs were pulled by result {number}");
     }
     drop(results);
     stage.cluster.shutdown().await;

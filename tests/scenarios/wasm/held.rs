@@ -1,4 +1,4 @@
-//! A guest that does not end is ended, and harms nobody meanwhile.
+//! A guest that never returns is terminated, and does not disturb other work meanwhile.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::guests::{add_worker, both, endless, greeting, handles, policy};
 
-/// Fuel for longer than any scenario takes.
+/// A fuel limit that no test reaches.
 const PLENTY: u64 = u64::MAX;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -24,11 +24,11 @@ async fn an_endless_loop_ends_within_a_second_and_everything_else_goes_on() {
     };
     add_worker(&mut cluster, "wh-w", &policy(None).limits(limits)).await;
     let [one, other] = both(&cluster, "wh-w");
-    soon("it is pushed", one.push(&endless())).await.unwrap();
-    soon("it is pushed", one.push(&greeting("greet", "1"))).await.unwrap();
+    soon("the module is pushed", one.push(&endless())).await.unwrap();
+    soon("the module is pushed", one.push(&greeting("greet", "1"))).await.unwrap();
     let mut events = cluster.control(&cluster.ring_owner("wh-w")).subscribe();
 
-    // Alone: of a few tries one, on a machine that does other things too.
+    // Run the guest alone. On a busy machine, only one of the tries has to be fast.
     let mut took = Vec::new();
     for client in [&one, &other, &one] {
         let begun = Instant::now();
@@ -38,7 +38,7 @@ async fn an_endless_loop_ends_within_a_second_and_everything_else_goes_on() {
     }
     assert!(took.iter().any(|took| *took < Duration::from_secs(1)), "{took:?}");
 
-    // As many as there may be, again and again, beside others.
+    // Run the maximum number of guests repeatedly, concurrently with other requests.
     let looping = join_all((0..4).map(|_| async {
         for _ in 0..5 {
             let ended = one.call(Entry::new("endless", "run"), "").await;
@@ -52,9 +52,9 @@ async fn an_endless_loop_ends_within_a_second_and_everything_else_goes_on() {
             assert!(answer.is_ok(), "{answer:?}");
         }
     };
-    soon("all of them end", async { tokio::join!(looping, asking) }).await;
+    soon("all calls end", async { tokio::join!(looping, asking) }).await;
     assert_eq!(&other.call(Entry::new("greet", "run"), "").await.unwrap().output[..], b"greet 1");
-    // The worker was there all the time.
+    // The worker never disconnected.
     while let Ok(Some(event)) = tokio::time::timeout(Duration::ZERO, events.next()).await {
         assert!(!matches!(event, ClusterEvent::Worker { status: NodeStatus::NotConnected, .. }), "{event:?}");
     }
@@ -64,7 +64,7 @@ async fn an_endless_loop_ends_within_a_second_and_everything_else_goes_on() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_call_that_nobody_waits_for_ends_and_gives_its_place_back() {
     let mut cluster = Cluster::start(&["wd-c1", "wd-c2"], &[]).await;
-    // The policy alone would let it run for an hour.
+    // The policy alone would let the guest run for an hour.
     let limits = WasmLimits {
         fuel_max: PLENTY,
         turn_time: Duration::from_secs(3_600),
@@ -73,7 +73,7 @@ async fn a_call_that_nobody_waits_for_ends_and_gives_its_place_back() {
     };
     add_worker(&mut cluster, "wd-w", &policy(None).limits(limits)).await;
     for (client, handle) in both(&cluster, "wd-w").into_iter().zip(handles(&cluster, "wd-w")) {
-        soon("it is pushed", client.push(&endless())).await.unwrap();
+        soon("the module is pushed", client.push(&endless())).await.unwrap();
         let run = || Entry::new("endless", "run");
         let running = async || client.list().await.unwrap()[0].versions[0].running;
 
@@ -82,7 +82,7 @@ async fn a_call_that_nobody_waits_for_ends_and_gives_its_place_back() {
         let late = short.call(run(), "").await;
         let is_late = |reason: &Reason| *reason == Reason::DeadlineExceeded;
         assert!(late.as_ref().is_err_and(|error| error.reason().is_some_and(is_late)), "{late:?}");
-        until("the guest of the late call ends", async || running().await == 0).await;
+        until("the guest of the timed-out call ends", async || running().await == 0).await;
 
         let calling = tokio::spawn({
             let client = client.clone();
@@ -93,7 +93,7 @@ async fn a_call_that_nobody_waits_for_ends_and_gives_its_place_back() {
         let in_use = client.remove("endless", "1").await;
         assert_eq!(in_use, Err(CallError::Failed(WasmError::InUse { running: 1 })));
         calling.abort();
-        until("the guest of the caller that went away ends", async || running().await == 0).await;
+        until("the guest of the dropped call ends", async || running().await == 0).await;
         client.remove("endless", "1").await.unwrap();
     }
     cluster.shutdown().await;

@@ -1,4 +1,4 @@
-//! What was pushed is there after a restart; what did not arrive is nowhere.
+//! Pushed modules survive a restart, and an interrupted push leaves nothing behind.
 
 use std::convert::Infallible;
 use std::fs;
@@ -19,9 +19,9 @@ async fn a_worker_that_restarts_has_its_modules_and_their_defaults() {
     add_worker(&mut cluster, "wk-w", &policy).await;
     let [client, _] = both(&cluster, "wk-w");
     for version in ["1", "2", "3"] {
-        soon("it is pushed", client.push(&greeting("greet", version))).await.unwrap();
+        soon("the module is pushed", client.push(&greeting("greet", version))).await.unwrap();
     }
-    soon("it is pushed", client.push(&greeting("other", "1"))).await.unwrap();
+    soon("the module is pushed", client.push(&greeting("other", "1"))).await.unwrap();
     client.switch("greet", "3").await.unwrap();
     client.switch("greet", "2").await.unwrap();
     client.remove("greet", "1").await.unwrap();
@@ -45,7 +45,7 @@ async fn a_push_that_is_cut_leaves_nothing() {
     let folder = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(&["wc-c1", "wc-c2"], &[]).await;
     add_worker(&mut cluster, "wc-w", &policy(Some(folder.path()))).await;
-    // Large enough that it is still under way when it is cut.
+    // Large enough to be still in flight when the push is interrupted.
     let source = Bytes::from(vec![1; 4 << 20]);
     let module = signer().sign("large", "1", source.clone()).unwrap();
     for (handle, client) in handles(&cluster, "wc-w").into_iter().zip(both(&cluster, "wc-w")) {
@@ -65,9 +65,9 @@ async fn a_push_that_is_cut_leaves_nothing() {
         assert_eq!(end, Err(TaskError::Failed(WasmError::Interrupted)));
         assert_eq!(client.list().await, Ok(vec![]));
         let names: Vec<_> = fs::read_dir(folder.path()).unwrap().map(|it| it.unwrap().file_name()).collect();
-        assert_eq!(names, [".lock"], "nothing is on the disk");
-        // The next one is as good as the first.
-        soon("it is pushed", client.push(&greeting("greet", "1"))).await.unwrap();
+        assert_eq!(names, [".lock"], "the push should leave no file");
+        // A later push still succeeds.
+        soon("the module is pushed", client.push(&greeting("greet", "1"))).await.unwrap();
         client.remove("greet", "1").await.unwrap();
         fs::remove_file(folder.path().join("defaults")).unwrap();
     }

@@ -1,4 +1,5 @@
-//! Shipped code on real nodes: pushed, called, exchanged and held, while everything else goes on.
+//! WebAssembly modules on real nodes: pushing, calling, switching versions and enforcing limits, without
+//! disturbing other work.
 
 mod guests;
 mod held;

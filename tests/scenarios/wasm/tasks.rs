@@ -1,4 +1,5 @@
-//! A guest as a task: it tells events, is told commands, counts in its data, and ends when it is told to.
+//! A guest that runs as a task: it emits events, handles commands, uses its key-value store, and ends when it
+//! is stopped.
 
 use std::time::Duration;
 
@@ -10,8 +11,9 @@ use tokio::sync::watch;
 
 use super::guests::{add_worker, endless, policy, signer, source};
 
-/// Tells its input as an event. Then it answers each command with itself, tells it as an event, and counts it in its data, until
-/// it is told to stop, and returns the count; the command `x` is let go of, and after `q` it fails.
+/// A guest that emits its input as an event. It then echoes each command as a reply and an event, and counts
+/// it in its key-value store. When stopped, it returns the count. It does not reply to the command `x`, and
+/// fails on `q`.
 const ECHO: &str = r#"
     (data (i32.const 16) "count")
     (data (i32.const 32) "told to quit")
@@ -47,7 +49,7 @@ const IMPORTS: &str = r#"
     (import "phalanx" "kv_read" (func $kv_read (param i32 i32 i32 i32) (result i32)))
     (import "phalanx" "kv_write" (func $kv_write (param i32 i32 i32 i32) (result i32)))"#;
 
-/// Writes down what guests tell.
+/// An event handler that records the events of all guests.
 #[derive(Clone, Default)]
 struct Listener(watch::Sender<Vec<(TaskId, Bytes)>>);
 
@@ -65,7 +67,7 @@ impl Listener {
         let has_all = |all: &Vec<(TaskId, Bytes)>| {
             all.iter().filter(|(of, _)| of == task).map(|(_, event)| event).eq(expected.iter())
         };
-        soon("the events come", changes.wait_for(has_all)).await.unwrap();
+        soon("the events arrive", changes.wait_for(has_all)).await.unwrap();
     }
 }
 
@@ -86,29 +88,32 @@ async fn stage(name: &str, policy: &WasmPolicy) -> (Cluster, Listener, WasmClien
 async fn a_task_tells_events_and_answers_commands_until_it_is_stopped() {
     let (cluster, listener, client) = stage("wt", &policy(None)).await;
     let module = signer().sign("echo", "1", source(IMPORTS, ECHO)).unwrap();
-    soon("it is pushed", client.push(&module)).await.unwrap();
+    soon("the module is pushed", client.push(&module)).await.unwrap();
     let run = || Entry::new("echo", "run");
     let task = client.start(run(), "begin").await.unwrap();
     for command in ["one", "two", "three"] {
-        assert_eq!(soon("it answers", task.command(command)).await.unwrap(), command);
+        assert_eq!(soon("the guest replies", task.command(command)).await.unwrap(), command);
     }
     let long = "a".repeat(4_000);
-    assert_eq!(soon("it answers", task.command(long.clone())).await.unwrap(), long);
-    // One that it lets go of ends for its caller with the next wait.
-    assert_eq!(soon("it is let go of", task.command("x")).await, Err(CallError::Aborted(Reason::NoReply)));
+    assert_eq!(soon("the guest replies", task.command(long.clone())).await.unwrap(), long);
+    // A command without a reply fails when the guest next waits for a command.
+    assert_eq!(
+        soon("the unanswered command fails", task.command("x")).await,
+        Err(CallError::Aborted(Reason::NoReply))
+    );
     listener.wait(task.id(), &["begin", "one", "two", "three", &long]).await;
     assert_eq!(client.list().await.unwrap()[0].versions[0].running, 1);
     task.stop(Duration::from_secs(20)).await.unwrap();
-    let returned = soon("it ends by itself", task.output()).await.unwrap();
+    let returned = soon("the guest returns", task.output()).await.unwrap();
     assert_eq!((&returned.output[..], returned.version.as_str()), (&[4][..], "1"));
 
-    // The data outlives the task. Another one fails by itself.
+    // The stored data outlives the task. Start a second task, which fails.
     let task = client.start(run(), "").await.unwrap();
-    assert_eq!(soon("it answers", task.command("five")).await.unwrap(), "five");
+    assert_eq!(soon("the guest replies", task.command("five")).await.unwrap(), "five");
     let quit = tokio::join!(task.command("q"), task.output());
     assert_eq!(quit.1, Err(TaskError::Failed(WasmError::Failed(Bytes::from_static(b"told to quit")))));
     assert!(matches!(quit.0, Err(CallError::Aborted(_) | CallError::NotExecuted(_))), "{:?}", quit.0);
-    // As a request there are no commands: it would wait for nothing, and traps where it does not expect that.
+    // A request has no commands to wait for. This guest does not expect that, and traps.
     assert!(matches!(client.call(run(), "").await, Err(CallError::Failed(_))));
     let none = client.start(Entry::new("echo", "walk"), "").await.unwrap();
     assert_eq!(none.output().await, Err(TaskError::Failed(WasmError::NoSuchFunction)));
@@ -120,14 +125,14 @@ async fn a_task_that_computes_has_its_turn_and_no_more() {
     let limits =
         WasmLimits { fuel_max: u64::MAX, turn_time: Duration::from_millis(200), ..WasmLimits::default() };
     let (cluster, _, client) = stage("wl", &policy(None).limits(limits)).await;
-    soon("it is pushed", client.push(&endless())).await.unwrap();
+    soon("the module is pushed", client.push(&endless())).await.unwrap();
     let task = client.start(Entry::new("endless", "run"), "").await.unwrap();
-    let end = soon("its turn is over", task.output()).await;
+    let end = soon("the turn times out", task.output()).await;
     assert_eq!(end, Err(TaskError::Failed(WasmError::TimedOut { time_ms: 200 })));
     cluster.shutdown().await;
 }
 
-/// Turns of an hour: how long the guest's own turns take is the machine's.
+/// The turn limit is an hour, so that a slow machine cannot trigger it before the task limit.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_task_that_waits_has_its_time_and_no_more() {
     let limits = WasmLimits {
@@ -137,9 +142,9 @@ async fn a_task_that_waits_has_its_time_and_no_more() {
     };
     let (cluster, _, client) = stage("wm", &policy(None).limits(limits)).await;
     let module = signer().sign("echo", "1", source(IMPORTS, ECHO)).unwrap();
-    soon("it is pushed", client.push(&module)).await.unwrap();
+    soon("the module is pushed", client.push(&module)).await.unwrap();
     let task = client.start(Entry::new("echo", "run"), "").await.unwrap();
-    let end = soon("its time is over", task.output()).await;
+    let end = soon("the task times out", task.output()).await;
     assert_eq!(end, Err(TaskError::Failed(WasmError::TimedOut { time_ms: 1_000 })));
     cluster.shutdown().await;
 }
@@ -149,12 +154,12 @@ async fn a_task_without_a_place_ends_at_once() {
     let limits = WasmLimits { turn_time: Duration::from_secs(3_600), tasks_max: 1, ..WasmLimits::default() };
     let (cluster, _, client) = stage("wp", &policy(None).limits(limits)).await;
     let module = signer().sign("echo", "1", source(IMPORTS, ECHO)).unwrap();
-    soon("it is pushed", client.push(&module)).await.unwrap();
+    soon("the module is pushed", client.push(&module)).await.unwrap();
     let task = client.start(Entry::new("echo", "run"), "").await.unwrap();
-    // Two that have started race for the place: only one that answers has it.
-    assert_eq!(soon("it answers", task.command("one")).await.unwrap(), "one");
+    // Two started tasks race for the only slot. A reply shows that the first task has it.
+    assert_eq!(soon("the guest replies", task.command("one")).await.unwrap(), "one");
     let other = client.start(Entry::new("echo", "run"), "").await.unwrap();
-    let end = soon("there is no place", other.output()).await;
+    let end = soon("the second task is refused", other.output()).await;
     assert_eq!(end, Err(TaskError::Failed(WasmError::Busy { running_max: 1 })));
     cluster.shutdown().await;
 }
@@ -164,10 +169,10 @@ async fn a_task_that_does_not_stop_is_dropped_and_its_guest_with_it() {
     let limits =
         WasmLimits { fuel_max: u64::MAX, turn_time: Duration::from_secs(3_600), ..WasmLimits::default() };
     let (cluster, _, client) = stage("wx", &policy(None).limits(limits)).await;
-    soon("it is pushed", client.push(&endless())).await.unwrap();
+    soon("the module is pushed", client.push(&endless())).await.unwrap();
     let task = client.start(Entry::new("endless", "run"), "").await.unwrap();
     task.stop(Duration::from_millis(100)).await.unwrap();
-    assert_eq!(soon("it is ended", task.output()).await, Err(TaskError::Stopped));
-    tests::until("its guest ends", async || client.list().await.unwrap()[0].versions[0].running == 0).await;
+    assert_eq!(soon("the task is dropped", task.output()).await, Err(TaskError::Stopped));
+    tests::until("the guest ends", async || client.list().await.unwrap()[0].versions[0].running == 0).await;
     cluster.shutdown().await;
 }

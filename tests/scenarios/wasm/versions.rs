@@ -1,4 +1,5 @@
-//! Versions live side by side; one is the default, by one word; and nothing comes from whoever is not allowed.
+//! Several versions of a module can coexist, and one call switches the default. Only modules signed with a
+//! trusted key are accepted.
 
 use phalanx::{CallError, Reason};
 use phalanx_drivers::wasm::{Entry, SignedModule, Signer, WasmCallError, WasmError};
@@ -25,10 +26,13 @@ async fn versions_are_pushed_called_switched_and_rolled_back() {
     let first = soon("a module is pushed", one.push(&greeting("greet", "1"))).await.unwrap();
     assert_eq!((first.version.as_str(), first.signer.as_str(), first.running), ("1", "scenarios", 0));
     assert_eq!(&other.call(run(), "").await.unwrap().output[..], b"greet 1");
-    let second = soon("another version", other.push(&greeting("greet", "2"))).await.unwrap();
-    assert_eq!(soon("the same again", one.push(&greeting("greet", "2"))).await, Ok(second.clone()));
+    let second = soon("a second version is pushed", other.push(&greeting("greet", "2"))).await.unwrap();
+    assert_eq!(
+        soon("the same version is pushed again", one.push(&greeting("greet", "2"))).await,
+        Ok(second.clone())
+    );
 
-    // Both are there, and the first is the default until somebody says otherwise.
+    // Both versions can be called, and the first remains the default until it is switched.
     for client in [&one, &other] {
         assert_eq!(client.call(run(), "").await.unwrap().version, "1");
         let returned = client.call(run().version("2"), "").await.unwrap();
@@ -55,7 +59,7 @@ async fn versions_are_pushed_called_switched_and_rolled_back() {
     one.remove("greet", "1").await.unwrap();
     assert_eq!(other.list().await, Ok(vec![]));
 
-    // Who has not registered it takes nothing at all.
+    // A worker that has not registered the job class refuses every call.
     let [none, _] = both(&cluster, "wv-none");
     assert_eq!(none.list().await, Err(CallError::NotExecuted(Reason::NoSuchClass)));
     assert_eq!(none.push(&greeting("greet", "1")).await, Err(CallError::NotExecuted(Reason::NoSuchClass)));
@@ -67,7 +71,8 @@ async fn what_no_known_key_has_signed_is_refused() {
     let mut cluster = Cluster::start(&["ws-c1", "ws-c2"], &[]).await;
     add_worker(&mut cluster, "ws-w", &policy(None)).await;
     for client in both(&cluster, "ws-w") {
-        let push = async |module: &SignedModule| refused(soon("it is refused", client.push(module)).await);
+        let push =
+            async |module: &SignedModule| refused(soon("the push is refused", client.push(module)).await);
         let good = greeting("greet", "1");
         let mut unsigned = good.clone();
         unsigned.announced.signature = None;
@@ -78,7 +83,7 @@ async fn what_no_known_key_has_signed_is_refused() {
         let foreign = stranger.sign("greet", "1", good.bytes.clone()).unwrap();
         assert_eq!(push(&foreign).await, WasmError::UnknownKey { key });
 
-        // The signature of one version under another version, another name, another content.
+        // Reuse a valid signature with a different version, name or content.
         let mut renamed = good.clone();
         renamed.announced.version = "2".to_owned();
         assert_eq!(push(&renamed).await, WasmError::BadSignature);
@@ -100,7 +105,7 @@ async fn what_no_known_key_has_signed_is_refused() {
         assert!(matches!(push(&nonsense).await, WasmError::InvalidModule { .. }));
         let large = signer().sign("large", "1", vec![0; (4 << 20) + 1]).unwrap();
         assert!(matches!(push(&large).await, WasmError::TooLarge { bytes_max, .. } if bytes_max == 4 << 20));
-        assert_eq!(client.list().await, Ok(vec![]), "nothing is left of any of it");
+        assert_eq!(client.list().await, Ok(vec![]), "no refused module should be stored");
     }
     cluster.shutdown().await;
 }
