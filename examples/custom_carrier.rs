@@ -37,7 +37,7 @@ const SPARTA: &str = "10.77.0.2:7000";
 const CAMERA: &str = "10.77.0.9:7000";
 
 /// The capacity of each datagram queue. A full queue drops datagrams, like that of a network card.
-const WAITING_MAX: usize = 1_024;
+const QUEUE_CAPACITY: usize = 1_024;
 
 /// A datagram with its source and destination, as sent through the tunnel.
 #[derive(Serialize, Deserialize)]
@@ -59,8 +59,8 @@ impl Network for Tunnel {
         connection.set_nonblocking(true)?;
         connection.set_nodelay(true)?;
         let (reader, writer) = TcpStream::from_std(connection)?.into_split();
-        let (send, outgoing) = mpsc::channel(WAITING_MAX);
-        let (arrived, incoming) = mpsc::channel(WAITING_MAX);
+        let (send, outgoing) = mpsc::channel(QUEUE_CAPACITY);
+        let (arrived, incoming) = mpsc::channel(QUEUE_CAPACITY);
         let hello = postcard::to_stdvec(&(self.cluster, listen)).map_err(io::Error::other)?;
         send.try_send(hello).map_err(io::Error::other)?;
         tokio::spawn(write_frames(writer, outgoing));
@@ -109,8 +109,8 @@ impl UdpSocket for TunnelSocket {
                 return Poll::Pending;
             };
             let Ok(Packet { from, contents, .. }) = postcard::from_bytes(&frame) else { continue };
-            let Some(room) = buffer.get_mut(..contents.len()) else { continue };
-            room.copy_from_slice(&contents);
+            let Some(target) = buffer.get_mut(..contents.len()) else { continue };
+            target.copy_from_slice(&contents);
             let bytes = contents.len();
             *received = Received { source: from, bytes, segment_bytes: bytes, ..Received::default() };
             return Poll::Ready(Ok(1));
@@ -133,9 +133,9 @@ async fn write_frames(mut writer: OwnedWriteHalf, mut frames: mpsc::Receiver<Vec
     }
 }
 
-async fn read_frames(mut reader: OwnedReadHalf, mut take: impl FnMut(Vec<u8>)) {
+async fn read_frames(mut reader: OwnedReadHalf, mut on_frame: impl FnMut(Vec<u8>)) {
     while let Some(frame) = read_frame(&mut reader).await {
-        take(frame);
+        on_frame(frame);
     }
 }
 
@@ -146,7 +146,7 @@ async fn read_frame(reader: &mut OwnedReadHalf) -> Option<Vec<u8>> {
 }
 
 /// A route through the relay: cluster ID, source address and destination address.
-type Way = (u32, SocketAddr, SocketAddr);
+type Route = (u32, SocketAddr, SocketAddr);
 
 /// Forwards datagrams between tunnels and counts the traffic on each route.
 #[derive(Clone, Default)]
@@ -154,9 +154,9 @@ struct Relay(Arc<Mutex<Switch>>);
 
 #[derive(Default)]
 struct Switch {
-    ends: BTreeMap<(u32, SocketAddr), mpsc::Sender<Vec<u8>>>,
+    tunnels: BTreeMap<(u32, SocketAddr), mpsc::Sender<Vec<u8>>>,
     /// Per route: the number of datagrams, their total bytes, and the number of datagrams dropped.
-    travelled: BTreeMap<Way, (u64, u64, u64)>,
+    traffic: BTreeMap<Route, (u64, u64, u64)>,
 }
 
 impl Relay {
@@ -175,21 +175,21 @@ impl Relay {
         let (mut reader, writer) = connection.into_split();
         let Some(hello) = read_frame(&mut reader).await else { return };
         let Ok(end) = postcard::from_bytes::<(u32, SocketAddr)>(&hello) else { return };
-        let (send, outgoing) = mpsc::channel(WAITING_MAX);
-        self.lock().ends.insert(end, send);
+        let (send, outgoing) = mpsc::channel(QUEUE_CAPACITY);
+        self.lock().tunnels.insert(end, send);
         tokio::spawn(write_frames(writer, outgoing));
-        read_frames(reader, |frame| self.pass(end, frame)).await;
-        self.lock().ends.remove(&end);
+        read_frames(reader, |frame| self.forward(end, frame)).await;
+        self.lock().tunnels.remove(&end);
     }
 
     /// Forwards a datagram within its cluster. Drops it if its source address is not that of the tunnel.
-    fn pass(&self, (cluster, from): (u32, SocketAddr), frame: Vec<u8>) {
+    fn forward(&self, (cluster, from): (u32, SocketAddr), frame: Vec<u8>) {
         let Ok(packet) = postcard::from_bytes::<Packet>(&frame) else { return };
-        let Switch { ends, travelled } = &mut *self.lock();
-        let (datagrams, bytes, lost) = travelled.entry((cluster, from, packet.to)).or_default();
+        let Switch { tunnels, traffic } = &mut *self.lock();
+        let (datagrams, bytes, lost) = traffic.entry((cluster, from, packet.to)).or_default();
         *datagrams += 1;
         *bytes += packet.contents.len() as u64;
-        let end = ends.get(&(cluster, packet.to)).filter(|_| packet.from == from);
+        let end = tunnels.get(&(cluster, packet.to)).filter(|_| packet.from == from);
         *lost += u64::from(end.is_none_or(|end| end.try_send(frame).is_err()));
     }
 }
@@ -267,12 +267,13 @@ async fn main() -> Result<(), Box<dyn Error>> {
     }
 
     println!("\ntraffic through the relay:");
-    for ((number, from, to), (datagrams, bytes, lost)) in &relay.lock().travelled {
+    for ((number, from, to), (datagrams, bytes, lost)) in &relay.lock().traffic {
         println!(
             "  cluster {number}: {from:<15} -> {to:<15} {datagrams:>4} datagrams, {bytes:>6} bytes, {lost} lost"
         );
     }
-    let carried = |number| relay.lock().travelled.keys().filter(|(of, ..)| *of == number).count();
+    let carried =
+        |number| relay.lock().traffic.keys().filter(|(cluster_id, ..)| *cluster_id == number).count();
     assert!(
         CLUSTERS.iter().all(|(number, _)| carried(*number) >= 4),
         "all traffic should go through the relay"

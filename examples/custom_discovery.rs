@@ -32,13 +32,13 @@ use tracing_subscriber::util::SubscriberInitExt;
 
 /// The maximum number of bytes read from one connection. This fits 128 notices that each have the maximum
 /// number of addresses.
-const SAID_BYTES_MAX: u64 = 1024 * 1024;
+const READ_BYTES_MAX: u64 = 1024 * 1024;
 
 /// The delay before reconnecting to an unreachable board.
-const BOARD_PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// How long to wait for a membership change.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The discovery strategy. Its only state is the edition (version number) of the board that it last read.
 struct BulletinBoard {
@@ -52,14 +52,14 @@ impl BulletinBoard {
     }
 
     /// Connects to the board, sends a one-line request and returns a reader for the response.
-    async fn say(&self, line: &str) -> io::Result<BufReader<Take<TcpStream>>> {
+    async fn request(&self, line: &str) -> io::Result<BufReader<Take<TcpStream>>> {
         let mut connection = TcpStream::connect(self.board).await?;
         connection.write_all(format!("{line}\n").as_bytes()).await?;
-        Ok(BufReader::new(connection.take(SAID_BYTES_MAX)))
+        Ok(BufReader::new(connection.take(READ_BYTES_MAX)))
     }
 
-    async fn wait_for_news(&self) -> io::Result<()> {
-        let mut answer = self.say(&format!("await {}", self.edition.load(Ordering::Relaxed))).await?;
+    async fn wait_for_change(&self) -> io::Result<()> {
+        let mut answer = self.request(&format!("await {}", self.edition.load(Ordering::Relaxed))).await?;
         answer.read_line(&mut String::new()).await?;
         Ok(())
     }
@@ -69,7 +69,7 @@ impl Discover for BulletinBoard {
     /// Reads the board. The response has the edition on its first line, then one node's addresses per line.
     async fn find(&self, context: &DiscoverContext) -> Result<Candidates, DiscoverError> {
         let mut answer =
-            self.say(&format!("read {}", cluster(context))).await.map_err(DiscoverError::other)?;
+            self.request(&format!("read {}", cluster(context))).await.map_err(DiscoverError::other)?;
         let mut text = String::new();
         answer.read_to_string(&mut text).await.map_err(DiscoverError::other)?;
         let (edition, notices) =
@@ -83,8 +83,8 @@ impl Discover for BulletinBoard {
 
     /// Waits until the board reports a new edition.
     async fn changed(&self, _: &DiscoverContext) {
-        while self.wait_for_news().await.is_err() {
-            sleep(BOARD_PAUSE).await;
+        while self.wait_for_change().await.is_err() {
+            sleep(RETRY_DELAY).await;
         }
     }
 
@@ -96,7 +96,7 @@ impl Discover for BulletinBoard {
         mut withdrawn: BoxFuture<'_, ()>,
     ) -> Result<(), DiscoverError> {
         let line = format!("pin {} {} {}", cluster(context), who.boot.node, who.addresses);
-        let mut answer = self.say(&line).await.map_err(DiscoverError::other)?;
+        let mut answer = self.request(&line).await.map_err(DiscoverError::other)?;
         let mut ignored = Vec::new();
         tokio::select! {
             biased;
@@ -140,13 +140,17 @@ async fn serve(listener: TcpListener, board: Arc<watch::Sender<Board>>) {
     let mut number = 0;
     while let Ok((connection, _)) = listener.accept().await {
         number += 1;
-        tokio::spawn(answer(connection, number, board.clone()));
+        tokio::spawn(serve_connection(connection, number, board.clone()));
     }
 }
 
-async fn answer(mut connection: TcpStream, number: u64, board: Arc<watch::Sender<Board>>) -> io::Result<()> {
+async fn serve_connection(
+    mut connection: TcpStream,
+    number: u64,
+    board: Arc<watch::Sender<Board>>,
+) -> io::Result<()> {
     let (reader, mut writer) = connection.split();
-    let mut lines = BufReader::new(reader.take(SAID_BYTES_MAX)).lines();
+    let mut lines = BufReader::new(reader.take(READ_BYTES_MAX)).lines();
     let line = lines.next_line().await?.unwrap_or_default();
     match line.split(' ').collect::<Vec<_>>().as_slice() {
         ["read", cluster] => {
@@ -154,7 +158,7 @@ async fn answer(mut connection: TcpStream, number: u64, board: Arc<watch::Sender
             {
                 let board = board.borrow();
                 text.push_str(&format!("{}\n", board.edition));
-                for [_, _, addresses] in board.notices.values().filter(|[of, ..]| of == cluster) {
+                for [_, _, addresses] in board.notices.values().filter(|[id, ..]| id == cluster) {
                     text.push_str(&format!("{addresses}\n"));
                 }
             }
@@ -220,7 +224,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .job::<Greeting>(request_fn(greet))
         .start()
         .await?;
-    sees(&athens, 2).await?;
+    wait_for_controls(&athens, 2).await?;
     worker.wait_ready().await?;
     println!("{}", athens.worker(worker.id()).request::<Greeting>("athens".to_owned()).await?);
     println!("  after {} ms", started.elapsed().as_millis());
@@ -229,7 +233,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let started = Instant::now();
     let thebes = control("thebes", &secret, at).await?;
     for control in [&athens, &sparta, &thebes] {
-        sees(control, 3).await?;
+        wait_for_controls(control, 3).await?;
     }
     println!("{}", thebes.worker(worker.id()).request::<Greeting>("thebes".to_owned()).await?);
     println!("  after {} ms", started.elapsed().as_millis());
@@ -253,8 +257,8 @@ async fn control(name: &str, secret: &Secret, board: SocketAddr) -> Result<Contr
 }
 
 /// Waits until `control` sees `count` active control nodes.
-async fn sees(control: &Control, count: usize) -> Result<(), Box<dyn Error>> {
+async fn wait_for_controls(control: &Control, count: usize) -> Result<(), Box<dyn Error>> {
     let mut cluster = control.cluster();
-    timeout(PATIENCE, cluster.wait_for(|view| view.roster.active().count() == count)).await??;
+    timeout(TIMEOUT, cluster.wait_for(|view| view.roster.active().count() == count)).await??;
     Ok(())
 }

@@ -30,7 +30,7 @@ const WORKERS: [&str; 6] = ["camera-1", "camera-2", "camera-3", "lathe", "printe
 const PACKET_BYTES_MAX: usize = 65_507;
 
 /// How long to wait for the nodes to agree on the membership.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The wire format of a UDP packet.
 #[derive(Serialize, Deserialize)]
@@ -67,7 +67,7 @@ impl Loopback {
     }
 
     /// Decodes a packet. Returns `None` if it contains nothing for the membership protocol.
-    fn take_in(&self, sender: SocketAddr, packet: &[u8]) -> Option<Incoming> {
+    fn handle_packet(&self, sender: SocketAddr, packet: &[u8]) -> Option<Incoming> {
         let known = self.peers().iter().find(|(_, at)| **at == sender).map(|(node, _)| node.clone());
         match (postcard::from_bytes(packet).ok()?, known) {
             (Packet::Hello(peer), None) => {
@@ -98,7 +98,7 @@ impl DatagramSocket for Loopback {
         let mut packet = vec![0; PACKET_BYTES_MAX];
         loop {
             let (length, sender) = self.socket.recv_from(&mut packet).await.ok()?;
-            if let Some(incoming) = self.take_in(sender, &packet[..length]) {
+            if let Some(incoming) = self.handle_packet(sender, &packet[..length]) {
                 return Some(incoming);
             }
         }
@@ -141,14 +141,14 @@ async fn main() -> Result<(), Box<dyn Error>> {
     for (seed, name) in (1..).zip(CONTROLS) {
         nodes.push(Node::start(name, seed, &nodes).await?);
     }
-    let before = agreed(&nodes).await?;
+    let before = wait_for_agreement(&nodes).await?;
     print(&before, &before)?;
 
     let killed = nodes.pop().ok_or("no control node is running")?;
     println!("\nkilling {}", killed.name);
     let start = Instant::now();
     killed.driver.abort();
-    let after = agreed(&nodes).await?;
+    let after = wait_for_agreement(&nodes).await?;
     println!("the other nodes declared it dead after {:.1} s\n", start.elapsed().as_secs_f64());
     print(&after, &before)?;
 
@@ -172,12 +172,12 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
 /// Waits until every node's roster has exactly `nodes` active, prints each node's live members, and returns
 /// the placement. Each node computes the placement locally, without coordination.
-async fn agreed(nodes: &[Node]) -> Result<Placement, Box<dyn Error>> {
+async fn wait_for_agreement(nodes: &[Node]) -> Result<Placement, Box<dyn Error>> {
     let mut placements = Vec::new();
     for node in nodes {
         let mut view = node.membership.view();
         let agrees = view.wait_for(|view| view.roster.active().count() == nodes.len());
-        let view = timeout(PATIENCE, agrees).await??;
+        let view = timeout(TIMEOUT, agrees).await??;
         let alive = view.members.iter().filter(|member| member.liveness.is_alive());
         let alive: Vec<&str> = alive.map(|member| member.boot.node.as_str()).collect();
         println!("live members according to {}: {}", node.name, alive.join(", "));

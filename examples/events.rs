@@ -23,7 +23,7 @@ const READINGS: u64 = 5_000;
 const OUTBOX_BYTES_MAX: usize = 4 << 10;
 
 /// How long to wait for the next event.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 job_class! {
     /// A job class whose task emits numbered readings as events.
@@ -50,7 +50,7 @@ async fn probe(cx: TaskContext<Thermometer>, measure: Measure) -> Result<u64, St
 }
 
 /// A call of the event handler, forwarded to `main`.
-enum Heard {
+enum Entry {
     Reading(u64),
     Gap(RangeInclusive<u64>),
     Ended(Result<u64, TaskError<String>>),
@@ -60,14 +60,14 @@ enum Heard {
 /// database is down.
 struct Logbook {
     gate: watch::Receiver<bool>,
-    heard: mpsc::Sender<Heard>,
+    entries: mpsc::Sender<Entry>,
 }
 
 impl Logbook {
-    async fn note(&self, heard: Heard) {
+    async fn record(&self, entry: Entry) {
         // These calls fail only if `main` has returned.
         let _ = self.gate.clone().wait_for(|open| *open).await;
-        let _ = self.heard.send(heard).await;
+        let _ = self.entries.send(entry).await;
     }
 }
 
@@ -75,15 +75,15 @@ impl EventHandler<Thermometer> for Logbook {
     type State = ();
 
     async fn event(&self, _: &EventContext, _: &mut (), reading: u64) {
-        self.note(Heard::Reading(reading)).await;
+        self.record(Entry::Reading(reading)).await;
     }
 
     async fn gap(&self, _: &EventContext, _: &mut (), missing: RangeInclusive<u64>) {
-        self.note(Heard::Gap(missing)).await;
+        self.record(Entry::Gap(missing)).await;
     }
 
     async fn ended(&self, _: &EventContext, _: &mut (), end: Result<u64, TaskError<String>>) {
-        self.note(Heard::Ended(end)).await;
+        self.record(Entry::Ended(end)).await;
     }
 }
 
@@ -92,11 +92,11 @@ async fn main() -> Result<(), Box<dyn Error>> {
     tracing_subscriber::fmt().with_max_level(LevelFilter::WARN).init();
     let secret = Secret::random();
     let (open_gate, gate) = watch::channel(false);
-    let (sender, mut heard) = mpsc::channel(16);
+    let (sender, mut entries) = mpsc::channel(16);
     let control = Control::builder("weather", &secret)
         .id("observatory")
         .listen("127.0.0.1:0")
-        .events::<Thermometer>(Logbook { gate, heard: sender })
+        .events::<Thermometer>(Logbook { gate, entries: sender })
         .start()
         .await?;
     let worker = worker(&control, &secret).await?;
@@ -106,7 +106,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let emitted = control.worker(worker.id()).start::<Thermometer>(measure).await?.output().await?;
     println!("the handler resumes");
     open_gate.send_replace(true);
-    let (handled, missing, end) = follow(&mut heard).await?;
+    let (handled, missing, end) = follow(&mut entries).await?;
     println!("  {handled} handled + {missing} missing = {emitted} emitted");
     assert_eq!(handled + missing, emitted, "each reading should be handled or be in exactly one gap");
     assert!(missing > 0, "the outbox should overflow");
@@ -116,9 +116,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let measure = Measure { readings: 3, then_wait: true };
     let task = control.worker(worker.id()).start::<Thermometer>(measure).await?;
     for reading in 1..=3 {
-        let came = timeout(PATIENCE, heard.recv()).await?;
+        let entry = timeout(TIMEOUT, entries.recv()).await?;
         assert!(
-            matches!(came, Some(Heard::Reading(number)) if number == reading),
+            matches!(entry, Some(Entry::Reading(number)) if number == reading),
             "readings should arrive in order"
         );
         println!("  reading {reading}");
@@ -126,7 +126,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     // Dropping the worker simulates a crash: the task gets no stop signal and reports no result.
     drop(worker);
     let worker = self::worker(&control, &secret).await?;
-    let (handled, missing, end) = follow(&mut heard).await?;
+    let (handled, missing, end) = follow(&mut entries).await?;
     assert_eq!(
         (handled, missing),
         (0, u64::MAX - 3),
@@ -162,12 +162,12 @@ async fn worker(control: &Control, secret: &Secret) -> Result<Worker, Box<dyn Er
 /// Prints one task's readings and gaps until it ends. Returns the number of handled readings, the number of
 /// missing readings and the task's result.
 async fn follow(
-    heard: &mut mpsc::Receiver<Heard>,
+    entries: &mut mpsc::Receiver<Entry>,
 ) -> Result<(u64, u64, Result<u64, TaskError<String>>), Box<dyn Error>> {
     let (mut handled, mut missing) = (0, 0);
     let mut run: Option<RangeInclusive<u64>> = None;
-    while let Some(came) = timeout(PATIENCE, heard.recv()).await? {
-        if let Heard::Reading(reading) = came {
+    while let Some(entry) = timeout(TIMEOUT, entries.recv()).await? {
+        if let Entry::Reading(reading) = entry {
             handled += 1;
             let first = run.map_or(reading, |run| *run.start());
             run = Some(first..=reading);
@@ -176,17 +176,17 @@ async fn follow(
         if let Some(run) = run.take() {
             println!("  readings {run:?}");
         }
-        match came {
-            Heard::Reading(_) => {}
-            Heard::Gap(gap) if *gap.end() == u64::MAX => {
+        match entry {
+            Entry::Reading(_) => {}
+            Entry::Gap(gap) if *gap.end() == u64::MAX => {
                 println!("  gap from {} to an unknown end", gap.start());
                 missing += gap.end() - gap.start() + 1;
             }
-            Heard::Gap(gap) => {
+            Entry::Gap(gap) => {
                 println!("  gap {gap:?}");
                 missing += gap.end() - gap.start() + 1;
             }
-            Heard::Ended(end) => {
+            Entry::Ended(end) => {
                 println!("  ended: {end:?}");
                 return Ok((handled, missing, end));
             }

@@ -22,7 +22,7 @@ const PARCEL_TIME: Duration = Duration::from_millis(5);
 const LEAVE_AFTER: u64 = 150;
 
 /// How long to wait for the next event.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 job_class! {
     /// A job class whose task weighs a number of parcels.
@@ -63,7 +63,7 @@ struct Clerk {
 }
 
 impl Clerk {
-    async fn tell(&self, sequence: u64, tally: Tally, ended: bool) {
+    async fn report(&self, sequence: u64, tally: Tally, ended: bool) {
         // Sending fails only if `main` has returned.
         let _ = self.handled.send(Handled { on: self.on, sequence, tally, ended }).await;
     }
@@ -74,11 +74,11 @@ impl EventHandler<Scale> for Clerk {
 
     async fn event(&self, cx: &EventContext, tally: &mut Tally, weight: u64) {
         *tally = Tally { count: tally.count + 1, sum: tally.sum + weight };
-        self.tell(cx.sequence, *tally, false).await;
+        self.report(cx.sequence, *tally, false).await;
     }
 
     async fn ended(&self, cx: &EventContext, tally: &mut Tally, _: Result<u64, TaskError<String>>) {
-        self.tell(cx.sequence, *tally, true).await;
+        self.report(cx.sequence, *tally, true).await;
     }
 }
 
@@ -100,22 +100,22 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .await?;
     worker.wait_ready().await?;
     let owner = worker.owner().ok_or("a ready worker has an owner")?;
-    let (leaver, stayer) = if owner == *athens.id() { (athens, sparta) } else { (sparta, athens) };
+    let (departing, remaining) = if owner == *athens.id() { (athens, sparta) } else { (sparta, athens) };
 
-    println!("{} owns the worker; the task is started through {}", leaver.id(), stayer.id());
-    let task = stayer.worker(worker.id()).start::<Scale>(PARCELS).await?;
+    println!("{} owns the worker; the task is started through {}", departing.id(), remaining.id());
+    let task = remaining.worker(worker.id()).start::<Scale>(PARCELS).await?;
     let mut ledger = Ledger::default();
     while ledger.tally.count < LEAVE_AFTER {
-        ledger.enter(timeout(PATIENCE, handled.recv()).await?.ok_or("all control nodes have stopped")?);
+        ledger.record(timeout(TIMEOUT, handled.recv()).await?.ok_or("all control nodes have stopped")?);
     }
-    println!("after {} parcels, {} starts to drain", ledger.tally.count, leaver.id());
+    println!("after {} parcels, {} starts to drain", ledger.tally.count, departing.id());
     let leaving = tokio::spawn(async move {
-        let drained = leaver.drain(DrainOptions::default()).await.finished().await;
-        leaver.shutdown().await;
+        let drained = departing.drain(DrainOptions::default()).await.finished().await;
+        departing.shutdown().await;
         drained
     });
     while !ledger.ended {
-        ledger.enter(timeout(PATIENCE, handled.recv()).await?.ok_or("all control nodes have stopped")?);
+        ledger.record(timeout(TIMEOUT, handled.recv()).await?.ok_or("all control nodes have stopped")?);
     }
     let drained = leaving.await?;
     println!("{owner} handed over {} of {} workers", drained.moved, drained.total);
@@ -124,18 +124,18 @@ async fn main() -> Result<(), Box<dyn Error>> {
         println!("  handled on {on}: parcels {first} to {last}");
     }
     let Tally { count, sum } = ledger.tally;
-    println!("the handler on {} counted {count} parcels with a total weight of {sum}", stayer.id());
+    println!("the handler on {} counted {count} parcels with a total weight of {sum}", remaining.id());
     println!("the task returned a total weight of {}", task.output().await?);
     assert_eq!((count, sum), (PARCELS, task.output().await?), "the handler's totals should match the task's");
     let owners: Vec<&str> = ledger.batches.iter().map(|(on, ..)| *on).collect();
     assert_eq!(
         owners,
-        [owner.as_str(), stayer.id().as_str()],
+        [owner.as_str(), remaining.id().as_str()],
         "event handling should move once, with the worker"
     );
 
     worker.shutdown().await;
-    stayer.shutdown().await;
+    remaining.shutdown().await;
     Ok(())
 }
 
@@ -150,7 +150,7 @@ struct Ledger {
 }
 
 impl Ledger {
-    fn enter(&mut self, handled: Handled) {
+    fn record(&mut self, handled: Handled) {
         let Handled { on, sequence, tally, ended } = handled;
         assert_eq!(sequence, self.tally.count + 1, "no event should be skipped or repeated");
         self.ended = ended;

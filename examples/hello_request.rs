@@ -63,8 +63,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
         }
     }
 
-    let stranger: NodeId = "xerxes".parse()?;
-    let answer = athens.worker(&stranger).request::<Greeting>(Hello { from: "athens".into() }).await;
+    let unknown: NodeId = "xerxes".parse()?;
+    let answer = athens.worker(&unknown).request::<Greeting>(Hello { from: "athens".into() }).await;
     match answer {
         Err(CallError::NotExecuted(Reason::NotFound)) => {
             println!("athens calls xerxes: worker not found")

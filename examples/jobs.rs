@@ -19,8 +19,8 @@ job_class! {
 }
 
 /// The task handler, which runs on the worker.
-async fn keep_open(cx: TaskContext<Kiosk>, ware: String) -> Result<(), Nothing> {
-    cx.log(format!("sells {ware}")).await;
+async fn keep_open(cx: TaskContext<Kiosk>, product: String) -> Result<(), Nothing> {
+    cx.log(format!("sells {product}")).await;
     loop {
         match cx.recv().await {
             Some(Signal::Stop { .. }) | None => return Ok(()),
@@ -30,10 +30,15 @@ async fn keep_open(cx: TaskContext<Kiosk>, ware: String) -> Result<(), Nothing> 
 }
 
 /// How long to wait for each step.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Waits until `count` tasks of the job are running, then prints the heading `step` and each task's worker.
-async fn runs(control: &Control, name: &JobName, count: usize, what: &str) -> Result<(), Box<dyn Error>> {
+async fn wait_for_tasks(
+    control: &Control,
+    name: &JobName,
+    count: usize,
+    step: &str,
+) -> Result<(), Box<dyn Error>> {
     let running = async {
         loop {
             let mut at: BTreeMap<String, String> = BTreeMap::new();
@@ -49,10 +54,10 @@ async fn runs(control: &Control, name: &JobName, count: usize, what: &str) -> Re
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    let at = tokio::time::timeout(PATIENCE, running)
+    let at = tokio::time::timeout(TIMEOUT, running)
         .await
-        .map_err(|_| format!("timed out waiting until {what}"))?;
-    println!("{what}:");
+        .map_err(|_| format!("timed out waiting until {step}"))?;
+    println!("{step}:");
     at.iter().for_each(|(instance, worker)| println!("    {instance} on {worker}"));
     Ok(())
 }
@@ -86,17 +91,18 @@ async fn main() -> Result<(), Box<dyn Error>> {
         ..Jobs::spec::<Kiosk>(name.clone(), &"newspapers".to_owned(), Count::Exactly(3))?
     };
     controls[0].jobs().apply(spec.clone()).await?;
-    runs(&controls[2], &name, 3, "three kiosks are open").await?;
+    wait_for_tasks(&controls[2], &name, 3, "three kiosks are open").await?;
 
     drop(workers.remove(0));
-    runs(&controls[2], &name, 3, "ant is killed, and its kiosk has moved").await?;
+    wait_for_tasks(&controls[2], &name, 3, "ant is killed, and its kiosk has moved").await?;
 
     controls.remove(0).shutdown().await;
     drop(workers.remove(0));
-    runs(&controls[1], &name, 3, "athens has stopped, bee is killed, and all kiosks are on cat").await?;
+    wait_for_tasks(&controls[1], &name, 3, "athens has stopped, bee is killed, and all kiosks are on cat")
+        .await?;
 
     controls[0].jobs().change(&name, |job| job.count = Count::Exactly(5)).await?;
-    runs(&controls[1], &name, 5, "the job is scaled to five kiosks").await?;
+    wait_for_tasks(&controls[1], &name, 5, "the job is scaled to five kiosks").await?;
 
     let spec = JobSpec { count: Count::Exactly(5), body: postcard::to_stdvec("flowers")?.into(), ..spec };
     let applied = controls[1].jobs().apply(spec).await?;
@@ -112,8 +118,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, replaced).await.map_err(|_| "the rolling update timed out")?;
-    runs(&controls[1], &name, 5, "all kiosks sell flowers after a rolling update").await?;
+    tokio::time::timeout(TIMEOUT, replaced).await.map_err(|_| "the rolling update timed out")?;
+    wait_for_tasks(&controls[1], &name, 5, "all kiosks sell flowers after a rolling update").await?;
 
     for control in controls {
         control.shutdown().await;

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use tracing_subscriber::filter::LevelFilter;
 
 /// How long to wait for the label change event.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The name and initial labels of each worker.
 const CAMERAS: [(&str, &str); 3] = [
@@ -64,7 +64,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     println!("\npictures from the harbour, requested through athens:");
     let mut pictures = Vec::new();
-    for camera in before.iter().filter(|node| at(node, "harbour")) {
+    for camera in before.iter().filter(|node| is_at_site(node, "harbour")) {
         pictures.push(athens.worker(&camera.node).request::<Camera>(()).await?);
     }
     println!("  {}", pictures.join("\n  "));
@@ -87,12 +87,12 @@ async fn main() -> Result<(), Box<dyn Error>> {
     );
     let labels = "camera;site=station".parse()?;
     other.worker(&moved.node).set_labels(labels).await?;
-    timeout(PATIENCE, labelled(&mut events, &moved.node)).await??;
+    timeout(TIMEOUT, wait_for_label_change(&mut events, &moved.node)).await??;
     println!("  event on {}: the labels of {} changed", owner.id(), moved.node);
 
     println!("\ncameras now listed by {}:", other.id());
     let after = cameras(other).await;
-    let at_station: Vec<bool> = after.iter().map(|node| at(node, "station")).collect();
+    let at_station: Vec<bool> = after.iter().map(|node| is_at_site(node, "station")).collect();
     assert_eq!(at_station, [false, true, true], "the list should show the new labels after the event");
 
     for worker in &workers {
@@ -105,7 +105,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
 /// Returns whether `node` is a camera at `site`, that is, whether its `camera` label has that value for the
 /// `site` key.
-fn at(node: &NodeSummary, site: &str) -> bool {
+fn is_at_site(node: &NodeSummary, site: &str) -> bool {
     node.labels.item("camera").is_some_and(|camera| camera.value("site") == Some(site))
 }
 
@@ -121,7 +121,7 @@ async fn cameras(control: &Control) -> Vec<NodeSummary> {
 }
 
 /// Waits for the event that reports a change to the labels of `camera`.
-async fn labelled(events: &mut ClusterEvents, camera: &NodeId) -> Result<(), Box<dyn Error>> {
+async fn wait_for_label_change(events: &mut ClusterEvents, camera: &NodeId) -> Result<(), Box<dyn Error>> {
     while let Some(event) = events.next().await {
         if matches!(&event, ClusterEvent::Labelled { worker } if worker == camera) {
             return Ok(());

@@ -35,7 +35,7 @@ job_class! {
 struct Book(Arc<Mutex<BTreeMap<u64, u32>>>);
 
 impl Book {
-    fn enter(&self, parcel: u64) {
+    fn record(&self, parcel: u64) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(parcel).or_default() += 1;
     }
 
@@ -47,7 +47,7 @@ impl Book {
 /// The request handler, which runs on the workers.
 impl JobHandler<Booking> for Book {
     async fn request(&self, _: RequestContext, parcel: u64) -> Result<(), Nothing> {
-        self.enter(parcel);
+        self.record(parcel);
         // Leave time for a crash between the side effect and the response.
         tokio::time::sleep(Duration::from_millis(20)).await;
         Ok(())
@@ -56,28 +56,28 @@ impl JobHandler<Booking> for Book {
 
 /// The number of calls with each outcome, as seen by the caller.
 #[derive(Clone, Default)]
-struct Told(Arc<Mutex<BTreeMap<&'static str, u32>>>);
+struct Outcomes(Arc<Mutex<BTreeMap<&'static str, u32>>>);
 
-impl Told {
-    fn count(&self, what: &'static str) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(what).or_default() += 1;
+impl Outcomes {
+    fn count(&self, outcome: &'static str) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(outcome).or_default() += 1;
     }
 }
 
 fn main() {
     let chosen = std::env::var(sim::SEED).ok().and_then(|seed| seed.parse().ok());
     for seed in chosen.map_or(SEEDS, |seed| seed..=seed) {
-        let (book, told) = (Book::default(), Told::default());
-        let report = survive(seed, &book, &told);
-        show(&report, &told);
+        let (book, outcomes) = (Book::default(), Outcomes::default());
+        let report = simulate(seed, &book, &outcomes);
+        show(&report, &outcomes);
         assert!(report.is_good(), "{}", sim::explain(&report));
     }
 }
 
 /// Simulates one cluster for `FAULT_TIME` with faults, and then for two minutes without.
-fn survive(seed: u64, book: &Book, told: &Told) -> Report {
+fn simulate(seed: u64, book: &Book, outcomes: &Outcomes) -> Report {
     let classes = [Class::Crash, Class::LostDisk, Class::Partition, Class::Pause, Class::Loss, Class::Leave];
-    let clerk = book.clone();
+    let handler = book.clone();
     sim::cluster()
         .controls(CONTROLS)
         .workers(WORKERS)
@@ -85,44 +85,45 @@ fn survive(seed: u64, book: &Book, told: &Told) -> Report {
         .fault_time(FAULT_TIME)
         // Also run the simulator's built-in job class, which exercises calls, tasks, events and transfers.
         .probed()
-        .worker(move |builder, _| builder.job::<Booking>(clerk.clone()))
-        .run_seed(seed, async |cluster| book_parcels(&cluster, book, told).await)
+        .worker(move |builder, _| builder.job::<Booking>(handler.clone()))
+        .run_seed(seed, async |cluster| book_parcels(&cluster, book, outcomes).await)
 }
 
-async fn book_parcels(cluster: &Cluster, book: &Book, told: &Told) {
+async fn book_parcels(cluster: &Cluster, book: &Book, outcomes: &Outcomes) {
     let mut parcel = 0;
     while cluster.elapsed() < FAULT_TIME {
         parcel += 1;
         let worker: NodeId =
             format!("worker-{}", parcel as usize % WORKERS + 1).parse().expect("the worker name is valid");
         let options = CallOptions { deadline: Duration::from_secs(3), ..CallOptions::default() };
-        let asked = cluster.any_control().worker(&worker).with(options).request::<Booking>(parcel).await;
-        match asked {
+        let result = cluster.any_control().worker(&worker).with(options).request::<Booking>(parcel).await;
+        match result {
             Ok(()) => {
                 assert_eq!(book.times(parcel), 1, "parcel {parcel} should be booked once");
-                told.count("booked");
+                outcomes.count("booked");
             }
             Err(CallError::NotExecuted(_)) => {
                 assert_eq!(book.times(parcel), 0, "parcel {parcel} should not be booked");
-                told.count("not booked");
+                outcomes.count("not booked");
             }
             Err(_) => {
                 assert!(book.times(parcel) <= 1, "parcel {parcel} should be booked at most once");
-                told.count("outcome unknown");
+                outcomes.count("outcome unknown");
             }
         }
         cluster.sleep(Duration::from_millis(100)).await;
     }
 }
 
-fn show(report: &Report, told: &Told) {
+fn show(report: &Report, outcomes: &Outcomes) {
     println!("seed {}: {CONTROLS} control nodes and {WORKERS} workers", report.seed);
     for (_, episode) in &report.episodes {
         println!("  {episode}");
     }
-    let told = told.0.lock().unwrap_or_else(PoisonError::into_inner);
-    let told: Vec<String> = told.iter().map(|(what, count)| format!("{count} {what}")).collect();
-    println!("  parcels: {}", told.join(", "));
+    let outcomes = outcomes.0.lock().unwrap_or_else(PoisonError::into_inner);
+    let outcomes: Vec<String> =
+        outcomes.iter().map(|(outcome, count)| format!("{count} {outcome}")).collect();
+    println!("  parcels: {}", outcomes.join(", "));
     let counts = &report.counts;
     println!("  calls: {} made, {} completed", counts.calls, counts.calls_done);
     println!(

@@ -17,14 +17,14 @@ job_class! {
     /// A job class whose task counts down to a launch.
     struct Launch = "launch", version 1 {
         task: u32 => String,
-        command: Knob => u32,
+        command: Action => u32,
         event: Progress,
         error: String,
     }
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-enum Knob {
+enum Action {
     Hold,
     Resume,
 }
@@ -53,12 +53,12 @@ impl JobHandler<Launch> for Pad {
             tokio::select! {
                 biased;
                 signal = cx.recv() => match signal {
-                    Some(Signal::Command(Knob::Hold, reply)) => {
+                    Some(Signal::Command(Action::Hold, reply)) => {
                         holding = true;
                         cx.emit(Progress::Holding).await?;
                         reply.send(Ok(count)).await;
                     }
-                    Some(Signal::Command(Knob::Resume, reply)) => {
+                    Some(Signal::Command(Action::Resume, reply)) => {
                         holding = false;
                         reply.send(Ok(count)).await;
                     }
@@ -76,9 +76,9 @@ impl JobHandler<Launch> for Pad {
 }
 
 /// The event handler, which runs on the control node.
-struct Board;
+struct Monitor;
 
-impl EventHandler<Launch> for Board {
+impl EventHandler<Launch> for Monitor {
     type State = u32;
 
     async fn event(&self, cx: &EventContext, seen: &mut u32, progress: Progress) {
@@ -102,7 +102,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let control = Control::builder("cape", &secret)
         .id("houston")
         .listen("127.0.0.1:0")
-        .events::<Launch>(Board)
+        .events::<Launch>(Monitor)
         .start()
         .await?;
     let worker = Worker::builder("cape", &secret)
@@ -124,9 +124,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
     );
 
     tokio::time::sleep(Duration::from_millis(250)).await;
-    println!("hold: at {}", task.command(Knob::Hold).await?);
+    println!("hold: at {}", task.command(Action::Hold).await?);
     tokio::time::sleep(Duration::from_millis(300)).await;
-    println!("resume: at {}", task.command(Knob::Resume).await?);
+    println!("resume: at {}", task.command(Action::Resume).await?);
     println!("output: {}", task.output().await?);
 
     println!("\nstarting another countdown and stopping it");

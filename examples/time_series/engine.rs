@@ -24,7 +24,7 @@ pub(crate) struct Sample {
 
 /// A query for one metric over a time range, aggregated into buckets of equal length.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Question {
+pub(crate) struct MetricQuery {
     pub(crate) metric: String,
     /// The tags that a series must have to be included.
     pub(crate) tags: BTreeMap<String, String>,
@@ -47,7 +47,7 @@ impl Summary {
         Self { count: 1, sum: value, min: value, max: value }
     }
 
-    fn join(&mut self, other: Self) {
+    fn merge(&mut self, other: Self) {
         self.count += other.count;
         self.sum += other.sum;
         self.min = self.min.min(other.min);
@@ -74,12 +74,12 @@ impl Engine for TimeSeries {
     const NAME: &'static str = "time-series";
     const VERSION: u32 = 1;
     type Write = Sample;
-    type Query = Question;
+    type Query = MetricQuery;
     /// Summaries keyed by the start time of their bucket.
     type Found = BTreeMap<u64, Summary>;
 
-    fn open(folder: &Path) -> Result<Self, AnyError> {
-        let database = Database::create(folder.join("samples.redb"))?;
+    fn open(directory: &Path) -> Result<Self, AnyError> {
+        let database = Database::create(directory.join("samples.redb"))?;
         let transaction = database.begin_write()?;
         transaction.open_table(SAMPLES)?;
         let applied = transaction.open_table(APPLIED)?.get(())?.map_or(0, |applied| applied.value());
@@ -116,8 +116,8 @@ impl Engine for TimeSeries {
         Ok(transaction.commit()?)
     }
 
-    fn query(&self, question: &Question) -> Result<Self::Found, AnyError> {
-        let Question { metric, tags, time_ms: (from, to), bucket_ms } = question;
+    fn query(&self, query: &MetricQuery) -> Result<Self::Found, AnyError> {
+        let MetricQuery { metric, tags, time_ms: (from, to), bucket_ms } = query;
         let samples = self.database.begin_read()?.open_table(SAMPLES)?;
         let first = format!("{metric}\u{1}");
         let has_tags = |series: &str| {
@@ -135,7 +135,7 @@ impl Engine for TimeSeries {
                     let (key, value) = sample?;
                     let bucket = key.value().1 - key.value().1 % (*bucket_ms).max(1);
                     let one = Summary::of(value.value());
-                    found.entry(bucket).and_modify(|all| all.join(one)).or_insert(one);
+                    found.entry(bucket).and_modify(|all| all.merge(one)).or_insert(one);
                 }
             }
             next = (series + "\u{0}", 0);
@@ -146,7 +146,7 @@ impl Engine for TimeSeries {
     fn merge(found: Vec<Self::Found>) -> Self::Found {
         let mut all = Self::Found::new();
         for (bucket, one) in found.into_iter().flatten() {
-            all.entry(bucket).and_modify(|all| all.join(one)).or_insert(one);
+            all.entry(bucket).and_modify(|all| all.merge(one)).or_insert(one);
         }
         all
     }

@@ -18,10 +18,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use engine::{Question, Sample, Summary, TimeSeries};
+use engine::{MetricQuery, Sample, Summary, TimeSeries};
 use phalanx::prelude::*;
 use phalanx::{
-    Class, Config, Copies, DataPolicy, DataServer, DepotConfig, RecordServer, RecordSet, Records,
+    Class, Config, Copies, DataPolicy, DataServer, RecordServer, RecordSet, Records, ReplicaStoreConfig,
     Requirements, SetName, SystemWallClock, WallClock, WorkerCredential,
 };
 
@@ -31,26 +31,26 @@ const SAMPLES: u64 = 600;
 const HOUR_MS: u64 = 60 * 60 * 1_000;
 
 /// How long to wait for the replicas to get back in sync.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     match arguments.as_slice() {
         [] => cluster().await,
-        [name, folder, control] => worker(name, Path::new(folder), control.parse()?).await,
+        [name, directory, control] => worker(name, Path::new(directory), control.parse()?).await,
         _ => Err("usage: time_series [WORKER_NAME DIRECTORY CONTROL_ADDRESS]".into()),
     }
 }
 
 /// Runs a worker that stores samples and serves queries. Reads the worker credential from the first line of
 /// stdin, and exits when stdin is closed.
-async fn worker(name: &str, folder: &Path, control: SocketAddr) -> Result<(), Box<dyn Error>> {
+async fn worker(name: &str, directory: &Path, control: SocketAddr) -> Result<(), Box<dyn Error>> {
     let mut credential = String::new();
     std::io::stdin().lock().read_line(&mut credential)?;
     let credential: WorkerCredential = credential.trim().parse()?;
-    let config = DepotConfig { cluster: CLUSTER.to_owned(), bytes_max: 1 << 30 };
-    let data = DataServer::open(folder, config, || SystemWallClock.unix_ms())?;
+    let config = ReplicaStoreConfig { cluster: CLUSTER.to_owned(), bytes_max: 1 << 30 };
+    let data = DataServer::open(directory, config, || SystemWallClock.unix_ms())?;
     let _worker = Worker::builder(CLUSTER, credential)
         .id(name)
         .listen("127.0.0.1:0")
@@ -68,10 +68,10 @@ async fn worker(name: &str, folder: &Path, control: SocketAddr) -> Result<(), Bo
 struct Process(Child);
 
 impl Process {
-    fn start(name: &str, folders: &Path, secret: &Secret, control: &Control) -> Result<Self, Box<dyn Error>> {
+    fn start(name: &str, parent: &Path, secret: &Secret, control: &Control) -> Result<Self, Box<dyn Error>> {
         let mut child = Command::new(std::env::current_exe()?)
             .arg(name)
-            .arg(folders.join(name))
+            .arg(parent.join(name))
             .arg(control.local_addr().to_string())
             .stdin(Stdio::piped())
             .spawn()?;
@@ -90,9 +90,9 @@ impl Drop for Process {
 }
 
 /// A temporary directory, which is deleted on drop.
-struct Folder(PathBuf);
+struct TempDir(PathBuf);
 
-impl Drop for Folder {
+impl Drop for TempDir {
     fn drop(&mut self) {
         let _ = std::fs::remove_dir_all(&self.0);
     }
@@ -106,33 +106,33 @@ fn sample(number: u64) -> Sample {
     Sample { metric: "heat".to_owned(), tags, time_ms: number * 30_000, value: 20.0 + number as f64 / 50.0 }
 }
 
-fn question(tags: &[(&str, &str)], bucket_ms: u64) -> Question {
+fn heat_query(tags: &[(&str, &str)], bucket_ms: u64) -> MetricQuery {
     let tags = tags.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-    Question { metric: "heat".to_owned(), tags, time_ms: (0, u64::MAX), bucket_ms }
+    MetricQuery { metric: "heat".to_owned(), tags, time_ms: (0, u64::MAX), bucket_ms }
 }
 
 /// Repeats a query until all replicas are in sync, and returns the result.
-async fn ask(
+async fn query_in_sync(
     set: &RecordSet<TimeSeries>,
-    question: &Question,
+    query: &MetricQuery,
 ) -> Result<BTreeMap<u64, Summary>, Box<dyn Error>> {
-    let equal = async {
+    let in_sync = async {
         loop {
-            match set.query(question).await {
+            match set.query(query).await {
                 Ok(answer) if answer.missing.is_empty() && answer.behind.is_empty() => return answer.found,
                 _ => tokio::time::sleep(Duration::from_millis(200)).await,
             }
         }
     };
-    Ok(tokio::time::timeout(PATIENCE, equal)
+    Ok(tokio::time::timeout(TIMEOUT, in_sync)
         .await
         .map_err(|_| "timed out waiting for the replicas to sync")?)
 }
 
 async fn cluster() -> Result<(), Box<dyn Error>> {
-    let (secret, folder) =
+    let (secret, directory) =
         (Secret::random(), std::env::temp_dir().join(format!("time-series-{}", std::process::id())));
-    let folder = Folder(folder);
+    let directory = TempDir(directory);
     let control = |name: &str| {
         Control::builder(CLUSTER, &secret)
             .id(name)
@@ -142,7 +142,7 @@ async fn cluster() -> Result<(), Box<dyn Error>> {
     };
     let athens = control("athens").start().await?;
     let sparta = control("sparta").peers(athens.local_addr()).start().await?;
-    let start = |name: &str| Process::start(name, &folder.0, &secret, &athens);
+    let start = |name: &str| Process::start(name, &directory.0, &secret, &athens);
     let mut workers = WORKERS.into_iter().map(start).collect::<Result<Vec<_>, _>>()?;
     let class = Class { name: Copies::NAME.to_owned(), version: Copies::VERSION };
     athens
@@ -163,11 +163,14 @@ async fn cluster() -> Result<(), Box<dyn Error>> {
     workers.push(start("bee")?);
     println!("restarted worker bee");
 
-    let each = ask(&sets[0], &question(&[], 1)).await?;
-    let once = each.values().filter(|one| one.count == 1).count();
-    println!("{SAMPLES} samples inserted, {once} counted once, {} counted more than once", each.len() - once);
+    let buckets = query_in_sync(&sets[0], &heat_query(&[], 1)).await?;
+    let once = buckets.values().filter(|one| one.count == 1).count();
+    println!(
+        "{SAMPLES} samples inserted, {once} counted once, {} counted more than once",
+        buckets.len() - once
+    );
     println!("hour  count  min    max    average");
-    for (begin_ms, hour) in ask(&sets[1], &question(&[("machine", "press-1")], HOUR_MS)).await? {
+    for (begin_ms, hour) in query_in_sync(&sets[1], &heat_query(&[("machine", "press-1")], HOUR_MS)).await? {
         let Summary { count, min, max, .. } = hour;
         println!("{:>4}  {count:>5}  {min:.2}  {max:.2}  {:.2}", begin_ms / HOUR_MS, hour.average());
     }

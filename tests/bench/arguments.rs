@@ -46,24 +46,24 @@ pub(crate) struct Arguments {
 
 impl Arguments {
     /// Returns a copy of the options with a different number of rounds.
-    pub(crate) fn in_rounds(&self, rounds: usize) -> Self {
+    pub(crate) fn with_rounds(&self, rounds: usize) -> Self {
         Self { rounds, ..self.clone() }
     }
 
     /// Parses the command line. Nothing is measured without `--bench`, which `cargo bench` passes, because
     /// `cargo test --all-targets` also runs this binary.
-    pub(crate) fn parse(words: impl IntoIterator<Item = String>) -> Result<Task, Failure> {
-        let words: Vec<String> = words.into_iter().collect();
-        match words.split_first() {
+    pub(crate) fn parse(args: impl IntoIterator<Item = String>) -> Result<Task, Failure> {
+        let args: Vec<String> = args.into_iter().collect();
+        match args.split_first() {
             Some((first, rest)) if first == "--role" => return Ok(Task::Role(rest.to_vec())),
-            _ if words.iter().any(|word| word == "--bench") => {}
+            _ if args.iter().any(|arg| arg == "--bench") => {}
             _ => return Ok(Task::Help),
         }
         let mut arguments = Self { rounds: ROUNDS, ..Self::default() };
-        let mut words = words.into_iter();
-        while let Some(word) = words.next() {
-            let mut value = || words.next().ok_or_else(|| format!("{word} needs a value"));
-            match word.as_str() {
+        let mut args = args.into_iter();
+        while let Some(arg) = args.next() {
+            let mut value = || args.next().ok_or_else(|| format!("{arg} needs a value"));
+            match arg.as_str() {
                 "--bench" => {}
                 "--row" => arguments.rows.push(value()?),
                 "--rounds" => arguments.rounds = value()?.parse::<usize>()?.max(1),
@@ -87,10 +87,10 @@ impl Arguments {
         if let Some(path) = &self.json {
             write(path, &serde_json::to_string_pretty(report)?)?;
         }
-        if let Some(folder) = &self.docs {
-            fs::create_dir_all(folder)?;
-            write(&folder.join("results.md"), &markdown(&report.rows))?;
-            write(&folder.join("results.svg"), &plot(&report.rows))?;
+        if let Some(directory) = &self.docs {
+            fs::create_dir_all(directory)?;
+            write(&directory.join("results.md"), &markdown(&report.rows))?;
+            write(&directory.join("results.svg"), &plot(&report.rows))?;
         }
         Ok(())
     }

@@ -12,10 +12,10 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::Failure;
-use crate::order::{Figures, Order};
+use crate::order::{Measurement, Order};
 
 /// The maximum number of calls in flight in [`each_millisecond`]. Further calls count as failed.
-const CALLS_WAITING_MAX: usize = 4_096;
+const CALLS_IN_FLIGHT_MAX: usize = 4_096;
 
 /// A load generator that makes one call at a time.
 pub(crate) trait Caller: Send + 'static {
@@ -31,32 +31,32 @@ pub(crate) trait Client: Send + Sync {
     fn callers(&self, count: usize) -> impl Future<Output = Result<Vec<Self::Caller>, Failure>> + Send;
 
     /// Spawns a caller's loop on the runtime that suits this client best.
-    fn start<F>(&self, lane: F) -> impl Future<Output = Option<F::Output>> + Send
+    fn start<F>(&self, task: F) -> impl Future<Output = Option<F::Output>> + Send
     where
         F: Future<Output: Send + 'static> + Send + 'static,
     {
-        let lane = tokio::spawn(lane);
-        async move { lane.await.ok() }
+        let task = tokio::spawn(task);
+        async move { task.await.ok() }
     }
 
     /// Executes any order other than [`Order::Calls`].
-    fn more(&self, order: &Order) -> impl Future<Output = Result<Figures, Failure>> + Send {
+    fn execute(&self, order: &Order) -> impl Future<Output = Result<Measurement, Failure>> + Send {
         let refusal = format!("this client does not support the order `{order}`");
         async move { Err(refusal.into()) }
     }
 }
 
 /// The uninhabited caller type of clients that make no calls.
-pub(crate) enum Nobody {}
+pub(crate) enum NoCaller {}
 
-impl Caller for Nobody {
+impl Caller for NoCaller {
     async fn call(&mut self, _: Bytes) -> Result<(), Failure> {
         match *self {}
     }
 }
 
 /// Executes orders from stdin until it is closed.
-pub(crate) async fn take_orders(client: impl Client) -> Result<(), Failure> {
+pub(crate) async fn serve_orders(client: impl Client) -> Result<(), Failure> {
     let mut lines = BufReader::new(tokio::io::stdin()).lines();
     while let Some(line) = lines.next_line().await? {
         let outcome = match line.parse()? {
@@ -67,25 +67,25 @@ pub(crate) async fn take_orders(client: impl Client) -> Result<(), Failure> {
                     Err(error) => Err(error),
                 }
             }
-            other => client.more(&other).await,
+            other => client.execute(&other).await,
         };
         match outcome {
-            Ok(figures) => say(&figures.to_string())?,
-            Err(error) => say(&format!("error {}", error.to_string().replace('\n', " ")))?,
+            Ok(figures) => reply(&figures.to_string())?,
+            Err(error) => reply(&format!("error {}", error.to_string().replace('\n', " ")))?,
         }
     }
     Ok(())
 }
 
 /// Writes one line to the parent process and flushes it: a greeting or the result of an order.
-pub(crate) fn say(line: &str) -> Result<(), Failure> {
+pub(crate) fn reply(line: &str) -> Result<(), Failure> {
     let mut output = std::io::stdout().lock();
     writeln!(output, "{line}")?;
     Ok(output.flush()?)
 }
 
 /// Waits until stdin is closed, which happens when the parent process exits or drops this one.
-pub(crate) async fn input_ends() -> Result<(), Failure> {
+pub(crate) async fn wait_for_stdin_eof() -> Result<(), Failure> {
     let mut rest = Vec::new();
     tokio::io::stdin().take(1 << 20).read_to_end(&mut rest).await?;
     Ok(())
@@ -97,15 +97,15 @@ pub(crate) async fn closed_loop<C: Caller>(
     callers: Vec<C>,
     bytes: usize,
     duration: Duration,
-) -> Figures {
+) -> Measurement {
     let payload = Bytes::from(vec![7; bytes]);
     let begin = Instant::now();
     let end = begin + duration;
-    let lanes: Vec<_> =
-        callers.into_iter().map(|caller| client.start(lane(caller, payload.clone(), end))).collect();
+    let tasks: Vec<_> =
+        callers.into_iter().map(|caller| client.start(call_until(caller, payload.clone(), end))).collect();
     let (mut latencies_us, mut failed) = (Vec::new(), 0);
-    for lane in lanes {
-        match lane.await {
+    for task in tasks {
+        match task.await {
             Some((latencies, failures)) => {
                 latencies_us.extend(latencies);
                 failed += failures;
@@ -113,10 +113,10 @@ pub(crate) async fn closed_loop<C: Caller>(
             None => failed += 1,
         }
     }
-    Figures::of_latencies(latencies_us, failed, begin.elapsed().as_secs_f64())
+    Measurement::from_latencies(latencies_us, failed, begin.elapsed().as_secs_f64())
 }
 
-async fn lane<C: Caller>(mut caller: C, payload: Bytes, end: Instant) -> (Vec<f64>, u64) {
+async fn call_until<C: Caller>(mut caller: C, payload: Bytes, end: Instant) -> (Vec<f64>, u64) {
     let (mut latencies_us, mut failed) = (Vec::new(), 0);
     let mut before = Instant::now();
     while before < end {
@@ -143,22 +143,22 @@ pub(crate) async fn each_millisecond<C: Caller + Clone>(
     caller: C,
     bytes: usize,
     duration: Duration,
-) -> Figures {
+) -> Measurement {
     let payload = Bytes::from(vec![7; bytes]);
     let begin = Instant::now();
     let mut ticks = metronome(begin, duration);
     let mut calls = FuturesUnordered::new();
     let (mut latencies_us, mut failed) = (Vec::new(), 0);
-    let mut take = |outcome: Option<Option<f64>>| match outcome.flatten() {
+    let mut record = |outcome: Option<Option<f64>>| match outcome.flatten() {
         Some(latency_us) => latencies_us.push(latency_us),
         None => failed += 1,
     };
     while let Some(due) = ticks.recv().await {
         while let Some(Some(outcome)) = calls.next().now_or_never() {
-            take(outcome);
+            record(outcome);
         }
-        if calls.len() >= CALLS_WAITING_MAX {
-            take(None);
+        if calls.len() >= CALLS_IN_FLIGHT_MAX {
+            record(None);
             continue;
         }
         let (mut caller, payload) = (caller.clone(), payload.clone());
@@ -168,15 +168,15 @@ pub(crate) async fn each_millisecond<C: Caller + Clone>(
         }));
     }
     while let Some(outcome) = calls.next().await {
-        take(outcome);
+        record(outcome);
     }
-    Figures::of_latencies(latencies_us, failed, begin.elapsed().as_secs_f64())
+    Measurement::from_latencies(latencies_us, failed, begin.elapsed().as_secs_f64())
 }
 
 /// Sends a tick every millisecond from a separate thread. Tokio's timers can be a millisecond late, which
 /// would dominate the measured latency.
 fn metronome(begin: Instant, duration: Duration) -> mpsc::Receiver<Instant> {
-    let (ticks, receiver) = mpsc::channel(CALLS_WAITING_MAX);
+    let (ticks, receiver) = mpsc::channel(CALLS_IN_FLIGHT_MAX);
     std::thread::spawn(move || {
         let mut due = begin;
         while due < begin + duration && ticks.blocking_send(due).is_ok() {

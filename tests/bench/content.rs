@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep_until};
 pub(crate) const CHUNK_BYTES: usize = 256 << 10;
 
 /// The size of the buffer, chosen to exceed CPU caches. Longer transfers repeat its contents.
-const STOCK_BYTES: usize = 64 << 20;
+const BUFFER_BYTES: usize = 64 << 20;
 
 /// A buffer of pseudorandom bytes.
 #[derive(Clone)]
@@ -19,8 +19,8 @@ impl Content {
     /// Generates the buffer, which is identical in every process.
     pub(crate) fn new() -> Self {
         let mut random = 20_260_101_u64;
-        let mut bytes = Vec::with_capacity(STOCK_BYTES);
-        while bytes.len() < STOCK_BYTES {
+        let mut bytes = Vec::with_capacity(BUFFER_BYTES);
+        while bytes.len() < BUFFER_BYTES {
             // A linear congruential generator (Knuth, MMIX). Its upper 32 bits are random enough to defeat
             // compression.
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -31,28 +31,28 @@ impl Content {
 
     /// Returns chunks that total `bytes` bytes, without copying.
     pub(crate) fn chunks(&self, bytes: u64) -> impl Iterator<Item = Bytes> + Send + use<> {
-        let stock = self.0.clone();
+        let buffer = self.0.clone();
         let mut sent = 0_u64;
         std::iter::from_fn(move || {
             let left =
                 usize::try_from(bytes.checked_sub(sent).filter(|left| *left > 0)?).unwrap_or(usize::MAX);
             // The remainder is less than the buffer's length, so it fits in a `usize`.
-            let at = usize::try_from(sent % STOCK_BYTES as u64).unwrap_or(0);
-            let length = left.min(CHUNK_BYTES).min(STOCK_BYTES - at);
+            let at = usize::try_from(sent % BUFFER_BYTES as u64).unwrap_or(0);
+            let length = left.min(CHUNK_BYTES).min(BUFFER_BYTES - at);
             sent += length as u64;
-            Some(stock.slice(at..at + length))
+            Some(buffer.slice(at..at + length))
         })
     }
 }
 
 /// A rate limiter for a byte stream.
-pub(crate) struct Pace {
+pub(crate) struct RateLimiter {
     begin: Instant,
     bytes_per_second: f64,
     sent: f64,
 }
 
-impl Pace {
+impl RateLimiter {
     /// Creates a limiter whose schedule starts now.
     pub(crate) fn new(bytes_per_second: u64) -> Self {
         Self { begin: Instant::now(), bytes_per_second: bytes_per_second as f64, sent: 0.0 }

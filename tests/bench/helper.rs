@@ -11,13 +11,13 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::Failure;
-use crate::order::{Figures, Order};
+use crate::order::{Measurement, Order};
 
 /// How long a child may take to become ready. This covers starting Erlang and forming a cluster.
 const READY_MAX: Duration = Duration::from_secs(60);
 
 /// How long one order may take. The slowest order starts 40,000 workers.
-const ANSWER_MAX: Duration = Duration::from_secs(900);
+const ORDER_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// How long a third-party server may take to start listening.
 const LISTEN_MAX: Duration = Duration::from_secs(20);
@@ -65,9 +65,9 @@ impl Helper {
 
     /// Sends an order and waits for its result. Any failed call is an error, because fast failures would
     /// inflate the results.
-    pub(crate) fn ask(&mut self, order: &Order) -> Result<Figures, Failure> {
-        self.tell(order)?;
-        let figures = self.answer()?;
+    pub(crate) fn execute(&mut self, order: &Order) -> Result<Measurement, Failure> {
+        self.send(order)?;
+        let figures = self.result()?;
         if figures.failed > 0.0 {
             let all = figures.calls + figures.failed;
             return Err(format!("{} of {all} calls failed", figures.failed).into());
@@ -76,17 +76,17 @@ impl Helper {
     }
 
     /// Sends an order without waiting for its result.
-    pub(crate) fn tell(&mut self, order: &Order) -> Result<(), Failure> {
+    pub(crate) fn send(&mut self, order: &Order) -> Result<(), Failure> {
         Ok(writeln!(self.input, "{order}")?)
     }
 
     /// Waits for the result of an order sent with [`Self::send`].
-    pub(crate) fn answer(&self) -> Result<Figures, Failure> {
-        self.line(ANSWER_MAX)?.parse()
+    pub(crate) fn result(&self) -> Result<Measurement, Failure> {
+        self.line(ORDER_TIMEOUT)?.parse()
     }
 
-    fn line(&self, longest: Duration) -> Result<String, Failure> {
-        self.lines.recv_timeout(longest).map_err(|_| "the process exited or timed out".into())
+    fn line(&self, timeout: Duration) -> Result<String, Failure> {
+        self.lines.recv_timeout(timeout).map_err(|_| "the process exited or timed out".into())
     }
 
     /// Returns the process's anonymous resident memory, in bytes.
@@ -151,22 +151,22 @@ pub(crate) fn free_address() -> Result<SocketAddr, Failure> {
 }
 
 /// A third-party server process whose output is discarded.
-pub(crate) struct Silent(Child);
+pub(crate) struct ExternalServer(Child);
 
-impl Silent {
+impl ExternalServer {
     /// Starts the server without waiting for it.
     pub(crate) fn start(command: &mut Command) -> Result<Self, Failure> {
-        let silent = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        Ok(Self(silent.spawn()?))
+        let server = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        Ok(Self(server.spawn()?))
     }
 
     /// Starts the server and waits until it listens on `address`.
     pub(crate) fn start_listening(command: &mut Command, address: SocketAddr) -> Result<Self, Failure> {
-        let mut silent = Self::start(command)?;
+        let mut server = Self::start(command)?;
         let name = command.get_program().to_string_lossy();
         let deadline = Instant::now() + LISTEN_MAX;
         while TcpStream::connect(address).is_err() {
-            if let Some(status) = silent.0.try_wait()? {
+            if let Some(status) = server.0.try_wait()? {
                 return Err(format!("{name} exited before listening: {status}").into());
             }
             if Instant::now() >= deadline {
@@ -174,7 +174,7 @@ impl Silent {
             }
             std::thread::sleep(Duration::from_millis(20));
         }
-        Ok(silent)
+        Ok(server)
     }
 
     /// Returns the server's anonymous resident memory, in bytes.
@@ -188,7 +188,7 @@ impl Silent {
     }
 }
 
-impl Drop for Silent {
+impl Drop for ExternalServer {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();

@@ -16,14 +16,14 @@ const PROGRAMS: &[(&str, &str)] = &[
 ];
 
 /// The directory below `target` in which cargo installs programs.
-const BUILT: &str = env!("CARGO_TARGET_TMPDIR");
+const INSTALL_DIR: &str = env!("CARGO_TARGET_TMPDIR");
 
 /// The directories to search for programs, including some that are not in every user's `PATH`.
-const FOLDERS: &[&str] = &["/usr/local/bin", "/usr/bin", "/usr/local/sbin", "/usr/sbin", "/bin", "/sbin"];
+const SEARCH_DIRS: &[&str] = &["/usr/local/bin", "/usr/bin", "/usr/local/sbin", "/usr/sbin", "/bin", "/sbin"];
 
 /// Returns the path of an installed program.
 pub(crate) fn program(name: &str) -> Option<PathBuf> {
-    FOLDERS.iter().map(|folder| Path::new(folder).join(name)).find(|path| path.exists())
+    SEARCH_DIRS.iter().map(|directory| Path::new(directory).join(name)).find(|path| path.exists())
 }
 
 /// Installs missing programs if the process runs as root and apt is available. Rows whose program is still
@@ -54,8 +54,8 @@ pub(crate) fn install() {
 }
 
 /// Returns the path of a program from crates.io. On first use, builds that version without default features.
-pub(crate) fn built(name: &str, version: &str) -> Result<PathBuf, Failure> {
-    let root = Path::new(BUILT).join(format!("{name}-{version}"));
+pub(crate) fn cargo_install(name: &str, version: &str) -> Result<PathBuf, Failure> {
+    let root = Path::new(INSTALL_DIR).join(format!("{name}-{version}"));
     let program = root.join("bin").join(name);
     if program.exists() {
         return Ok(program);

@@ -20,7 +20,7 @@ use std::process::ExitCode;
 
 use arguments::{Arguments, Task, USAGE};
 use report::{Report, Row};
-use stolen::Cores;
+use stolen::CpuTimes;
 
 /// The allocator of the `phalanx` binary, used here for all Rust baselines as well.
 #[global_allocator]
@@ -38,7 +38,7 @@ fn main() -> ExitCode {
             print!("{USAGE}");
             Ok(ExitCode::SUCCESS)
         }
-        Ok(Task::Role(arguments)) => become_role(&arguments),
+        Ok(Task::Role(arguments)) => run_role(&arguments),
         Ok(Task::Measure(arguments)) => measure(&arguments),
         Err(error) => Err(error),
     };
@@ -49,9 +49,9 @@ fn main() -> ExitCode {
 }
 
 /// Runs this process as a client or server, on tokio's default multi-threaded runtime.
-fn become_role(arguments: &[String]) -> Result<ExitCode, Failure> {
+fn run_role(arguments: &[String]) -> Result<ExitCode, Failure> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-    runtime.block_on(peers::become_role(arguments))?;
+    runtime.block_on(peers::run_role(arguments))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -63,11 +63,11 @@ fn measure(arguments: &Arguments) -> Result<ExitCode, Failure> {
             continue;
         }
         eprintln!("bench: {} …", group.name);
-        let before = Cores::now();
-        let found = group.settled(arguments);
-        let stolen = Cores::now().zip(before).and_then(|(now, before)| now.note_since(before));
+        let before = CpuTimes::now();
+        let found = group.run(arguments);
+        let stolen = CpuTimes::now().zip(before).and_then(|(now, before)| now.note_since(before));
         for row in found.into_iter().filter(|row| arguments.wants(&row.name)) {
-            let row = stolen.iter().fold(row, Row::noting);
+            let row = stolen.iter().fold(row, Row::with_note);
             eprintln!("bench: {row}");
             report.rows.push(row);
         }

@@ -38,7 +38,7 @@ pub(crate) enum Order {
         bytes: u64,
     },
     /// Makes one call per millisecond during a bulk transfer to the same server.
-    Beside {
+    CallsDuringBulk {
         /// The size of the transfer.
         bytes: u64,
         /// The rate limit of the transfer.
@@ -59,7 +59,7 @@ pub(crate) enum Order {
         duration_ms: u64,
     },
     /// Watches the first page of the dashboard's node list for changes.
-    Look {
+    Watch {
         /// How long to watch the page.
         duration_ms: u64,
     },
@@ -83,11 +83,11 @@ pub(crate) enum Order {
         by: String,
     },
     /// Makes all members join the first one, and waits until they all see each other.
-    Meet,
+    Join,
     /// Kills one member and waits until all others declare it dead.
     LoseOne,
     /// Measures network traffic while the members are idle.
-    Rest {
+    Idle {
         /// How long to measure.
         duration_ms: u64,
     },
@@ -105,7 +105,7 @@ pub(crate) enum Order {
         duration_ms: u64,
     },
     /// Sends a directory as one transfer.
-    PutFolder {
+    PutDirectory {
         /// The source directory.
         from: String,
         /// The destination, relative to the worker's root.
@@ -154,23 +154,23 @@ impl fmt::Display for Order {
             }
             Self::Starts { count } => write!(f, "starts {count}"),
             Self::Bulk { bytes } => write!(f, "bulk {bytes}"),
-            Self::Beside { bytes, bytes_per_second, duration_ms } => {
+            Self::CallsDuringBulk { bytes, bytes_per_second, duration_ms } => {
                 write!(f, "beside {bytes} {bytes_per_second} {duration_ms}")
             }
             Self::Sweep { workers, duration_ms } => write!(f, "sweep {workers} {duration_ms}"),
             Self::Pages { duration_ms } => write!(f, "pages {duration_ms}"),
-            Self::Look { duration_ms } => write!(f, "look {duration_ms}"),
+            Self::Watch { duration_ms } => write!(f, "look {duration_ms}"),
             Self::Attach { count, from } => write!(f, "attach {count} {from}"),
             Self::Rehome { lost } => write!(f, "rehome {lost}"),
             Self::Taken { count, by } => write!(f, "taken {count} {by}"),
-            Self::Meet => f.write_str("meet"),
+            Self::Join => f.write_str("meet"),
             Self::LoseOne => f.write_str("lose-one"),
-            Self::Rest { duration_ms } => write!(f, "rest {duration_ms}"),
+            Self::Idle { duration_ms } => write!(f, "rest {duration_ms}"),
             Self::Memory => f.write_str("memory"),
             Self::Messages { batch, batches, per_second, duration_ms } => {
                 write!(f, "messages {batch} {batches} {per_second} {duration_ms}")
             }
-            Self::PutFolder { from, to } => write!(f, "put-folder {from} {to}"),
+            Self::PutDirectory { from, to } => write!(f, "put-folder {from} {to}"),
             Self::PutEach { from, to } => write!(f, "put-each {from} {to}"),
             Self::PutObjects { from, to } => write!(f, "put-objects {from} {to}"),
             Self::Records { concurrency, bytes, duration_ms } => {
@@ -185,8 +185,8 @@ impl FromStr for Order {
     type Err = Failure;
 
     fn from_str(line: &str) -> Result<Self, Failure> {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        Ok(match words.as_slice() {
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        Ok(match fields.as_slice() {
             ["calls", concurrency, bytes, duration_ms] => Self::Calls {
                 concurrency: concurrency.parse()?,
                 bytes: bytes.parse()?,
@@ -199,7 +199,7 @@ impl FromStr for Order {
             },
             ["starts", count] => Self::Starts { count: count.parse()? },
             ["bulk", bytes] => Self::Bulk { bytes: bytes.parse()? },
-            ["beside", bytes, bytes_per_second, duration_ms] => Self::Beside {
+            ["beside", bytes, bytes_per_second, duration_ms] => Self::CallsDuringBulk {
                 bytes: bytes.parse()?,
                 bytes_per_second: bytes_per_second.parse()?,
                 duration_ms: duration_ms.parse()?,
@@ -208,13 +208,13 @@ impl FromStr for Order {
                 Self::Sweep { workers: workers.parse()?, duration_ms: duration_ms.parse()? }
             }
             ["pages", duration_ms] => Self::Pages { duration_ms: duration_ms.parse()? },
-            ["look", duration_ms] => Self::Look { duration_ms: duration_ms.parse()? },
+            ["look", duration_ms] => Self::Watch { duration_ms: duration_ms.parse()? },
             ["attach", count, from] => Self::Attach { count: count.parse()?, from: from.parse()? },
             ["rehome", lost] => Self::Rehome { lost: (*lost).to_owned() },
             ["taken", count, by] => Self::Taken { count: count.parse()?, by: (*by).to_owned() },
-            ["meet"] => Self::Meet,
+            ["meet"] => Self::Join,
             ["lose-one"] => Self::LoseOne,
-            ["rest", duration_ms] => Self::Rest { duration_ms: duration_ms.parse()? },
+            ["rest", duration_ms] => Self::Idle { duration_ms: duration_ms.parse()? },
             ["memory"] => Self::Memory,
             ["messages", batch, batches, per_second, duration_ms] => Self::Messages {
                 batch: batch.parse()?,
@@ -222,7 +222,7 @@ impl FromStr for Order {
                 per_second: per_second.parse()?,
                 duration_ms: duration_ms.parse()?,
             },
-            ["put-folder", from, to] => Self::PutFolder { from: (*from).to_owned(), to: (*to).to_owned() },
+            ["put-folder", from, to] => Self::PutDirectory { from: (*from).to_owned(), to: (*to).to_owned() },
             ["put-each", from, to] => Self::PutEach { from: (*from).to_owned(), to: (*to).to_owned() },
             ["put-objects", from, to] => Self::PutObjects { from: (*from).to_owned(), to: (*to).to_owned() },
             ["records", concurrency, bytes, duration_ms] => Self::Records {
@@ -238,7 +238,7 @@ impl FromStr for Order {
 
 /// The measurements from one order. Fields that do not apply to the order are zero.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
-pub(crate) struct Figures {
+pub(crate) struct Measurement {
     /// The number of successful calls, sent files or delivered messages.
     pub(crate) calls: f64,
     /// The number of failed calls.
@@ -257,11 +257,13 @@ pub(crate) struct Figures {
     pub(crate) cpu_us: f64,
 }
 
-impl Figures {
+impl Measurement {
     /// Computes the call count and latency percentiles from the latencies of the successful calls.
-    pub(crate) fn of_latencies(mut latencies_us: Vec<f64>, failed: u64, seconds: f64) -> Self {
+    pub(crate) fn from_latencies(mut latencies_us: Vec<f64>, failed: u64, seconds: f64) -> Self {
         latencies_us.sort_by(f64::total_cmp);
-        let at = |part: usize| latencies_us.get(latencies_us.len() * part / 100).copied().unwrap_or(0.0);
+        let at = |percentile: usize| {
+            latencies_us.get(latencies_us.len() * percentile / 100).copied().unwrap_or(0.0)
+        };
         Self {
             calls: latencies_us.len() as f64,
             failed: failed as f64,
@@ -302,7 +304,7 @@ impl Figures {
     }
 }
 
-impl fmt::Display for Figures {
+impl fmt::Display for Measurement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { calls, failed, bytes, seconds, p50_us, p99_us, max_us, cpu_us: _ } = self;
         write!(f, "calls={calls} failed={failed} bytes={bytes} seconds={seconds} ")?;
@@ -310,7 +312,7 @@ impl fmt::Display for Figures {
     }
 }
 
-impl FromStr for Figures {
+impl FromStr for Measurement {
     type Err = Failure;
 
     fn from_str(line: &str) -> Result<Self, Failure> {
@@ -318,9 +320,9 @@ impl FromStr for Figures {
             return Err(error.into());
         }
         let mut figures = Self::default();
-        for word in line.split_whitespace() {
+        for pair in line.split_whitespace() {
             let (name, value) =
-                word.split_once('=').ok_or_else(|| format!("invalid result line {line:?}"))?;
+                pair.split_once('=').ok_or_else(|| format!("invalid result line {line:?}"))?;
             let field = figures.field(name).ok_or_else(|| format!("unknown result field {name:?}"))?;
             *field = value.parse()?;
         }

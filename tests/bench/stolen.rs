@@ -6,14 +6,14 @@ const STOLEN_MIN_PERCENT: f64 = 3.0;
 
 /// The kernel's CPU time counters since boot, summed over all cores, in ticks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Cores {
+pub(crate) struct CpuTimes {
     /// Ticks spent running code on this machine.
     busy: u64,
     /// Ticks in which code was runnable but the hypervisor did not schedule the core.
     stolen: u64,
 }
 
-impl Cores {
+impl CpuTimes {
     /// Reads the current counters, or returns `None` if `/proc/stat` is unavailable.
     pub(crate) fn now() -> Option<Self> {
         Self::parse(&std::fs::read_to_string("/proc/stat").ok()?)

@@ -5,23 +5,23 @@
 mod report;
 mod stolen;
 
-use report::{Bar, Report, Row, Unit, markdown, median, plot, settled};
-use stolen::Cores;
+use report::{Bar, Report, Row, Unit, markdown, measure_with_rerun, median, plot};
+use stolen::CpuTimes;
 
 fn rows() -> Vec<Row> {
     let rounds = [(300.0, 100.0), (100.0, 100.0), (260.0, 130.0)];
     vec![
         Row::compared("calls_64/tonic", "tonic", Unit::CallsPerSecond, Bar::RatioMin(1.5), &rounds),
         Row::compared("calls_1/quinn", "quinn", Unit::Microseconds, Bar::RatioMax(1.3), &rounds)
-            .noting("a | in a note"),
+            .with_note("a | in a note"),
         Row::compared("calls_4k/tcp", "tcp", Unit::CallsPerSecond, Bar::Reported, &rounds),
-        Row::alone("tasks", Unit::CyclesPerSecond, Bar::ValueMin(5_000.0), &[5_100.0, 4_000.0, 6_000.0]),
+        Row::absolute("tasks", Unit::CyclesPerSecond, Bar::ValueMin(5_000.0), &[5_100.0, 4_000.0, 6_000.0]),
         Row::missing("calls_64/nats", "nats", Unit::CallsPerSecond, Bar::RatioMin(1.5), "not installed"),
     ]
 }
 
 #[test]
-fn the_median_is_in_the_middle_in_any_order() {
+fn median_is_independent_of_order() {
     assert_eq!(median([]), None);
     assert_eq!(median([3.0]), Some(3.0));
     assert_eq!(median([9.0, 1.0, 2.0]), Some(2.0));
@@ -29,7 +29,7 @@ fn the_median_is_in_the_middle_in_any_order() {
 }
 
 #[test]
-fn ratios_are_taken_round_by_round() {
+fn ratios_are_computed_per_round() {
     let row = &rows()[0];
     // The ratio of the medians would be 2.6. Per-round ratios cancel a slowdown that affects both systems.
     assert_eq!((row.ours, row.peer_value, row.ratio), (Some(260.0), Some(100.0), Some(2.0)));
@@ -37,7 +37,7 @@ fn ratios_are_taken_round_by_round() {
 }
 
 #[test]
-fn bars_hold_on_their_own_side_and_at_their_edge() {
+fn targets_are_inclusive_bounds() {
     for (bar, ours, ratio, holds) in [
         (Bar::RatioMin(0.6), 1.0, Some(0.6), true),
         (Bar::RatioMin(0.6), 1.0, Some(0.59), false),
@@ -55,7 +55,7 @@ fn bars_hold_on_their_own_side_and_at_their_edge() {
 }
 
 #[test]
-fn a_peer_that_did_nothing_proves_nothing() {
+fn row_without_a_ratio_misses_its_target() {
     let row = Row::compared("calls", "tcp", Unit::CallsPerSecond, Bar::RatioMin(0.5), &[(10.0, 0.0)]);
     assert_eq!((row.ratio, row.holds), (None, false));
     let never = Row::compared("calls", "tcp", Unit::CallsPerSecond, Bar::Reported, &[]);
@@ -63,20 +63,20 @@ fn a_peer_that_did_nothing_proves_nothing() {
 }
 
 #[test]
-fn a_spoilt_row_does_not_hold_whatever_its_values() {
-    let row = Row::alone("tasks", Unit::CyclesPerSecond, Bar::ValueMin(1.0), &[2.0]);
-    assert!(row.clone().spoilt(None).holds);
-    assert!(!row.spoilt(Some("calls failed".to_owned())).holds);
+fn invalidated_row_misses_its_target() {
+    let row = Row::absolute("tasks", Unit::CyclesPerSecond, Bar::ValueMin(1.0), &[2.0]);
+    assert!(row.clone().invalidate(None).holds);
+    assert!(!row.invalidate(Some("calls failed".to_owned())).holds);
 }
 
 #[test]
-fn one_row_that_fails_is_enough() {
+fn one_failing_row_fails_the_report() {
     assert!(!Report { rows: rows() }.holds());
     assert!(Report { rows: rows().split_off(2).into_iter().take(2).collect() }.holds());
 }
 
 #[test]
-fn the_report_as_json() {
+fn report_serializes_as_json() {
     let row = Report { rows: vec![rows().swap_remove(4)] };
     insta::assert_snapshot!(serde_json::to_string(&row).unwrap(), @r#"{"rows":[{"name":"calls_64/nats","ours":null,"peer":"nats","peer_value":null,"ratio":null,"ratios":null,"bar":"≥ 1.5 ×","holds":false,"unit":"calls/s","rounds":0,"notes":["not installed"]}]}"#);
     let value = serde_json::to_value(Report { rows: rows() }).unwrap();
@@ -86,7 +86,7 @@ fn the_report_as_json() {
 }
 
 #[test]
-fn the_report_as_a_table() {
+fn report_renders_as_markdown() {
     insta::assert_snapshot!(markdown(&rows()), @"
     | row | ours | peer | peer's | unit | ratio | least–most | bar | holds | notes |
     |---|--:|---|--:|---|--:|---|--:|---|---|
@@ -99,7 +99,7 @@ fn the_report_as_a_table() {
 }
 
 #[test]
-fn the_report_as_lines() {
+fn rows_display_as_single_lines() {
     let lines: Vec<String> = rows().iter().map(Row::to_string).collect();
     insta::assert_snapshot!(lines.join("\n"), @"
     calls_64/tonic: 260 calls/s, tonic 100, ratio 2.00, bar ≥ 1.5 ×: holds
@@ -111,7 +111,7 @@ fn the_report_as_lines() {
 }
 
 #[test]
-fn the_picture_has_the_rows_that_have_a_ratio() {
+fn plot_shows_only_rows_with_a_ratio() {
     let picture = plot(&rows());
     assert_eq!(picture.matches("calls_").count(), 3, "{picture}");
     assert_eq!(picture.matches("<title>bar").count(), 2, "a row without a target should have no target line");
@@ -119,35 +119,38 @@ fn the_picture_has_the_rows_that_have_a_ratio() {
 }
 
 #[test]
-fn numbers_are_told_with_the_digits_that_count() {
-    let told = |unit, value| Row::alone("row", unit, Bar::Reported, &[value]).to_string();
-    assert_eq!(told(Unit::FilesPerSecond, 1_234.56), "row: 1235 files/s, bar reported: reported");
-    assert_eq!(told(Unit::RecordsPerSecond, 6_636.4), "row: 6636 records/s, bar reported: reported");
-    assert_eq!(told(Unit::MebibytesPerSecond, 12.345), "row: 12.3 MiB/s, bar reported: reported");
-    assert_eq!(told(Unit::CpuMicrosecondsPerCall, 1.2), "row: 1.20 µs of CPU a call, bar reported: reported");
-    assert_eq!(told(Unit::Milliseconds, 0.01), "row: 0.0100 ms, bar reported: reported");
-    assert_eq!(told(Unit::KilobytesPerWorker, 108.35), "row: 108 kB a worker, bar reported: reported");
-    assert_eq!(told(Unit::KilobytesPerClient, 7.25), "row: 7.25 kB a client, bar reported: reported");
-    assert_eq!(told(Unit::KilobytesPerMember, 108.35), "row: 108 kB a member, bar reported: reported");
-    assert_eq!(told(Unit::BytesPerSecondAndMember, 9.0), "row: 9.00 B/s a member, bar reported: reported");
-    assert_eq!(told(Unit::EventsPerSecond, 9.0), "row: 9.00 events/s, bar reported: reported");
-    assert_eq!(told(Unit::MessagesPerSecond, 9.0), "row: 9.00 messages/s, bar reported: reported");
-    let cpu = told(Unit::CpuMicrosecondsPerMessage, 1.2);
+fn values_are_rounded_to_significant_digits() {
+    let display = |unit, value| Row::absolute("row", unit, Bar::Reported, &[value]).to_string();
+    assert_eq!(display(Unit::FilesPerSecond, 1_234.56), "row: 1235 files/s, bar reported: reported");
+    assert_eq!(display(Unit::RecordsPerSecond, 6_636.4), "row: 6636 records/s, bar reported: reported");
+    assert_eq!(display(Unit::MebibytesPerSecond, 12.345), "row: 12.3 MiB/s, bar reported: reported");
+    assert_eq!(
+        display(Unit::CpuMicrosecondsPerCall, 1.2),
+        "row: 1.20 µs of CPU a call, bar reported: reported"
+    );
+    assert_eq!(display(Unit::Milliseconds, 0.01), "row: 0.0100 ms, bar reported: reported");
+    assert_eq!(display(Unit::KilobytesPerWorker, 108.35), "row: 108 kB a worker, bar reported: reported");
+    assert_eq!(display(Unit::KilobytesPerClient, 7.25), "row: 7.25 kB a client, bar reported: reported");
+    assert_eq!(display(Unit::KilobytesPerMember, 108.35), "row: 108 kB a member, bar reported: reported");
+    assert_eq!(display(Unit::BytesPerSecondAndMember, 9.0), "row: 9.00 B/s a member, bar reported: reported");
+    assert_eq!(display(Unit::EventsPerSecond, 9.0), "row: 9.00 events/s, bar reported: reported");
+    assert_eq!(display(Unit::MessagesPerSecond, 9.0), "row: 9.00 messages/s, bar reported: reported");
+    let cpu = display(Unit::CpuMicrosecondsPerMessage, 1.2);
     assert_eq!(cpu, "row: 1.20 µs of CPU a message, bar reported: reported");
-    let cpu_of_starts = told(Unit::CpuMicrosecondsPerStart, 1.2);
+    let cpu_of_starts = display(Unit::CpuMicrosecondsPerStart, 1.2);
     assert_eq!(cpu_of_starts, "row: 1.20 µs of CPU a start, bar reported: reported");
-    let cpu_of_links = told(Unit::CpuMicrosecondsPerLink, 3_449.0);
+    let cpu_of_links = display(Unit::CpuMicrosecondsPerLink, 3_449.0);
     assert_eq!(cpu_of_links, "row: 3449 µs of CPU a link, bar reported: reported");
-    let cpu_at_rest = told(Unit::CpuMicrosecondsPerSecond, 1.2);
+    let cpu_at_rest = display(Unit::CpuMicrosecondsPerSecond, 1.2);
     assert_eq!(cpu_at_rest, "row: 1.20 µs of CPU a second, bar reported: reported");
-    assert_eq!(told(Unit::PercentOfACore, 15.5), "row: 15.5 % of a core, bar reported: reported");
+    assert_eq!(display(Unit::PercentOfACore, 15.5), "row: 15.5 % of a core, bar reported: reported");
 }
 
 #[test]
-fn what_the_host_keeps_back_is_told_where_it_is_much() {
+fn significant_steal_time_is_noted() {
     let cores = |user: u64, stolen: u64| {
         let stat = format!("cpu  {user} 10 50 900 20 1 9 {stolen} 0 0\ncpu0 1 2 3\n");
-        Cores::parse(&stat).unwrap()
+        CpuTimes::parse(&stat).unwrap()
     };
     let before = cores(100, 5);
     assert_eq!(cores(199, 6).note_since(before), None);
@@ -155,14 +158,14 @@ fn what_the_host_keeps_back_is_told_where_it_is_much() {
     assert!(note.contains("25 %"), "{note}");
     assert_eq!(before.note_since(cores(175, 30)), None, "counters that went backwards should give no note");
     for other in ["", "cpu 1 2 3", "intr 5"] {
-        assert_eq!(Cores::parse(other), None, "{other}");
+        assert_eq!(CpuTimes::parse(other), None, "{other}");
     }
-    assert_eq!(Cores::now().is_some(), cfg!(target_os = "linux"));
+    assert_eq!(CpuTimes::now().is_some(), cfg!(target_os = "linux"));
 }
 
 /// Every third round is disturbed and takes four times as long.
 #[test]
-fn rows_are_measured_in_more_rounds_where_one_has_some_on_both_sides_of_its_bar() {
+fn undecided_row_triggers_a_rerun_with_more_rounds() {
     let measure = |rounds: usize| {
         let rounds: Vec<(f64, f64)> =
             (0..rounds).map(|round| (if round % 3 == 0 { 2.0 } else { 0.5 }, 1.0)).collect();
@@ -175,7 +178,7 @@ fn rows_are_measured_in_more_rounds_where_one_has_some_on_both_sides_of_its_bar(
         ]
     };
     let rounds = |wanted: &[&str]| {
-        let found = settled(3, |row| wanted.contains(&row.name.as_str()), measure);
+        let found = measure_with_rerun(3, |row| wanted.contains(&row.name.as_str()), measure);
         found.iter().map(|row| row.rounds).collect::<Vec<_>>()
     };
     assert_eq!(rounds(&["in doubt", "held"]), [7; 4]);

@@ -19,49 +19,49 @@ fn check(configuration: &Path) -> Output {
     command.arg(configuration).output().unwrap()
 }
 
-fn is_good(name: &str, configuration: &Path) {
+fn assert_valid(name: &str, configuration: &Path) {
     let output = check(configuration);
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{name}: {said}");
-    assert!(said.contains("is valid"), "{name}: {said}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{name}: {stderr}");
+    assert!(stderr.contains("is valid"), "{name}: {stderr}");
 }
 
 /// The directories that the configurations give drivers access to. An agent does not start unless they exist.
-const FOLDERS: [&str; 3] = ["/var/log/media", "/srv/models", "/srv/work"];
+const DIRECTORIES: [&str; 3] = ["/var/log/media", "/srv/models", "/srv/work"];
 
 #[test]
-fn every_configuration_is_good() {
+fn shipped_configurations_are_valid() {
     let machine = tempfile::tempdir().unwrap();
     let path = machine.path().join("agent.toml");
     for shipped in files("config", "toml") {
         let mut text = fs::read_to_string(&shipped).unwrap();
-        for folder in FOLDERS {
-            let here = machine.path().join(folder.trim_start_matches('/'));
+        for directory in DIRECTORIES {
+            let here = machine.path().join(directory.trim_start_matches('/'));
             fs::create_dir_all(&here).unwrap();
-            text = text.replace(folder, here.to_str().unwrap());
+            text = text.replace(directory, here.to_str().unwrap());
         }
         fs::write(&path, text).unwrap();
-        is_good(&shipped.display().to_string(), &path);
+        assert_valid(&shipped.display().to_string(), &path);
     }
 }
 
 /// Install scripts append machine-specific settings to the shipped files.
 #[test]
-fn the_configurations_of_nodes_can_be_added_to() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("agent.toml");
+fn settings_can_be_appended_to_node_configurations() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("agent.toml");
     for name in ["control", "lan", "worker"] {
         let shipped = fs::read_to_string(deploy().join(format!("config/{name}.toml"))).unwrap();
         fs::write(&path, shipped + "weight = 2\n[drivers.process]\nprograms = [\"true\"]\nroots = [\"/\"]\nlogs = \"/var/log/phalanx\"\n")
             .unwrap();
-        is_good(name, &path);
+        assert_valid(name, &path);
     }
 }
 
 #[test]
-fn every_configuration_in_a_config_map_is_good() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("agent.toml");
+fn config_map_configurations_are_valid() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("agent.toml");
     let mut checked = 0;
     for (at, document) in documents() {
         if document["kind"] != "ConfigMap" {
@@ -69,7 +69,7 @@ fn every_configuration_in_a_config_map_is_good() {
         }
         for (key, text) in document["data"].as_object().unwrap() {
             fs::write(&path, text.as_str().unwrap()).unwrap();
-            is_good(&format!("{at}: {key}"), &path);
+            assert_valid(&format!("{at}: {key}"), &path);
             checked += 1;
         }
     }
@@ -77,9 +77,9 @@ fn every_configuration_in_a_config_map_is_good() {
 }
 
 #[test]
-fn a_wrong_configuration_is_not() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("agent.toml");
+fn invalid_configuration_is_rejected() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("agent.toml");
     for wrong in [
         "cluster = \"media\"\nlistn = \"0.0.0.0:7000\"",
         "cluster = \"media\"\ndiscover = [\"phalanx://;x=y\"]",

@@ -12,20 +12,20 @@ pub(crate) fn deploy() -> PathBuf {
 }
 
 /// Returns the sorted paths of all files with extension `suffix` under `deploy/<directory>`.
-pub(crate) fn files(folder: &str, end: &str) -> Vec<PathBuf> {
+pub(crate) fn files(directory: &str, suffix: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    collect(&deploy().join(folder), end, &mut found);
+    collect(&deploy().join(directory), suffix, &mut found);
     found.sort();
-    assert!(!found.is_empty(), "no .{end} files in deploy/{folder}");
+    assert!(!found.is_empty(), "no .{suffix} files in deploy/{directory}");
     found
 }
 
-fn collect(folder: &Path, end: &str, found: &mut Vec<PathBuf>) {
-    for entry in fs::read_dir(folder).unwrap() {
+fn collect(directory: &Path, suffix: &str, found: &mut Vec<PathBuf>) {
+    for entry in fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
-            collect(&path, end, found);
-        } else if path.extension().is_some_and(|extension| extension == end) {
+            collect(&path, suffix, found);
+        } else if path.extension().is_some_and(|extension| extension == suffix) {
             found.push(path);
         }
     }

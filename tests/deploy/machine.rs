@@ -16,7 +16,7 @@ use tests::{program, until};
 use crate::files::deploy;
 
 /// Paths that the units refer to, and their replacements inside the machine.
-const PLACES: [(&str, &str); 2] =
+const PATH_OVERRIDES: [(&str, &str); 2] =
     [("/usr/local/bin/phalanx", "/run/machine/phalanx"), ("/etc/phalanx", "/run/machine/etc")];
 
 /// The script that sets up the machine's mounts and then executes systemd as PID 1. `FOLDER` holds the test's
@@ -56,36 +56,36 @@ static STARTED: AtomicU32 = AtomicU32::new(0);
 
 /// A running test machine. It is killed on drop or when the test process exits.
 pub(crate) struct Machine {
-    folder: TempDir,
-    group: PathBuf,
+    directory: TempDir,
+    cgroup: PathBuf,
     process: Child,
 }
 
 /// The configuration files and units of a machine that has not started yet.
-pub(crate) struct Parts(TempDir);
+pub(crate) struct MachineSetup(TempDir);
 
-impl Parts {
+impl MachineSetup {
     /// Creates a setup with a cluster secret and a worker credential in `/etc/phalanx`.
     pub(crate) fn new() -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         for path in ["units", "etc"] {
-            fs::create_dir(folder.path().join(path)).unwrap();
+            fs::create_dir(directory.path().join(path)).unwrap();
         }
-        fs::write(folder.path().join("console"), "").unwrap();
-        let parts = Self(folder);
-        let secret = parts.make_secret("secret", &[]);
-        parts.make_secret("worker-credential", &["--worker".as_ref(), secret.as_os_str()]);
+        fs::write(directory.path().join("console"), "").unwrap();
+        let setup = Self(directory);
+        let secret = setup.make_secret("secret", &[]);
+        setup.make_secret("worker-credential", &["--worker".as_ref(), secret.as_os_str()]);
         for target in TARGETS {
-            parts.unit(&format!("{target}.target"), "[Unit]\nDefaultDependencies=no\n");
+            setup.unit(&format!("{target}.target"), "[Unit]\nDefaultDependencies=no\n");
         }
-        parts
+        setup
     }
 
     fn make_secret(&self, name: &str, more: &[&std::ffi::OsStr]) -> PathBuf {
-        let made = Command::new(program()).args(["secret", "generate"]).args(more).output().unwrap();
-        assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+        let output = Command::new(program()).args(["secret", "generate"]).args(more).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         let path = self.0.path().join("etc").join(name);
-        fs::write(&path, made.stdout).unwrap();
+        fs::write(&path, output.stdout).unwrap();
         let mode = std::os::unix::fs::PermissionsExt::from_mode(0o600);
         fs::set_permissions(&path, mode).unwrap();
         path
@@ -98,14 +98,16 @@ impl Parts {
 
     /// Adds a unit or a drop-in, with its paths adapted to the machine.
     pub(crate) fn unit(&self, name: &str, text: &str) {
-        let text = PLACES.iter().fold(text.to_owned(), |text, (named, place)| text.replace(named, place));
+        let text = PATH_OVERRIDES
+            .iter()
+            .fold(text.to_owned(), |text, (original, replacement)| text.replace(original, replacement));
         let path = self.0.path().join("units").join(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, text).unwrap();
     }
 
     /// Adds a unit from `deploy/systemd`.
-    pub(crate) fn shipped(&self, name: &str) {
+    pub(crate) fn shipped_unit(&self, name: &str) {
         self.unit(name, &fs::read_to_string(deploy().join("systemd").join(name)).unwrap());
     }
 
@@ -121,22 +123,22 @@ impl Parts {
                 .unwrap();
         }
         let number = STARTED.fetch_add(1, Ordering::Relaxed);
-        let group = groups().join(format!("phalanx-machine-{}-{number}", std::process::id()));
-        fs::create_dir(&group).unwrap();
+        let cgroup = cgroup_root().join(format!("phalanx-machine-{}-{number}", std::process::id()));
+        fs::create_dir(&cgroup).unwrap();
         let log = fs::File::create(self.0.path().join("log")).unwrap();
         // Enter a new cgroup first. It becomes the root of the machine's cgroup namespace.
         let enter = "echo $$ > \"$GROUP/cgroup.procs\" && exec unshare --mount --pid --cgroup --uts --ipc --net \
                      --fork --kill-child --mount-proc sh -c \"$BOOT\"";
         let process = Command::new("setpriv")
             .args(["--pdeathsig", "KILL", "sh", "-c", enter])
-            .envs([("GROUP", group.as_path()), ("FOLDER", self.0.path()), ("PROGRAM", &program())])
+            .envs([("GROUP", cgroup.as_path()), ("FOLDER", self.0.path()), ("PROGRAM", &program())])
             .env("BOOT", BOOT)
             .stdin(Stdio::null())
             .stdout(log.try_clone().unwrap())
             .stderr(log)
             .spawn()
             .unwrap();
-        Machine { folder: self.0, group, process }
+        Machine { directory: self.0, cgroup, process }
     }
 }
 
@@ -158,58 +160,58 @@ impl Machine {
     }
 
     /// Waits until systemd reports that the machine and all its services have started.
-    pub(crate) async fn has_started(&self) {
+    pub(crate) async fn wait_started(&self) {
         let mut state = String::new();
         let started = async || {
             // `is-system-running` exits with an error during boot.
             state = self.run(&["sh", "-c", "systemctl is-system-running; true"]).unwrap_or_default();
             state == "running"
         };
-        until(&format!("the machine has started; {}", self.folder.path().display()), started).await;
+        until(&format!("the machine has started; {}", self.directory.path().display()), started).await;
     }
 
     /// Returns the machine's log and console output, for diagnosing a failure.
-    pub(crate) fn said(&self) -> String {
-        let mut said = String::new();
+    pub(crate) fn logs(&self) -> String {
+        let mut logs = String::new();
         for file in ["log", "console"] {
-            let text = fs::read_to_string(self.folder.path().join(file)).unwrap_or_default();
-            let _ = writeln!(said, "{file}:\n{text}");
+            let text = fs::read_to_string(self.directory.path().join(file)).unwrap_or_default();
+            let _ = writeln!(logs, "{file}:\n{text}");
         }
-        said
+        logs
     }
 }
 
 impl Drop for Machine {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            println!("{}", self.said());
+            println!("{}", self.logs());
         }
         let _ = self.process.kill();
         let _ = self.process.wait();
         // The kernel kills the rest of a PID namespace shortly after PID 1 exits, so the cgroup may still be
         // busy.
-        while remove(&self.group).is_err_and(|error| error.kind() == io::ErrorKind::ResourceBusy) {
+        while remove(&self.cgroup).is_err_and(|error| error.kind() == io::ErrorKind::ResourceBusy) {
             std::thread::yield_now();
         }
     }
 }
 
 /// Removes a cgroup and its descendants.
-fn remove(group: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(group)?.flatten() {
+fn remove(cgroup: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(cgroup)?.flatten() {
         if entry.file_type()?.is_dir() {
             remove(&entry.path())?;
         }
     }
-    fs::remove_dir(group)
+    fs::remove_dir(cgroup)
 }
 
 /// Returns the mount point of the cgroup v2 hierarchy.
-fn groups() -> PathBuf {
+fn cgroup_root() -> PathBuf {
     let mounts = fs::read_to_string("/proc/self/mounts").unwrap();
-    let mount = mounts.lines().map(|line| line.split(' ')).find_map(|mut parts| {
-        let path = parts.nth(1)?;
-        (parts.next() == Some("cgroup2")).then(|| PathBuf::from(path))
+    let mount = mounts.lines().map(|line| line.split(' ')).find_map(|mut fields| {
+        let path = fields.nth(1)?;
+        (fields.next() == Some("cgroup2")).then(|| PathBuf::from(path))
     });
     mount.expect("this test needs cgroup v2")
 }

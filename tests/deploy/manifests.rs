@@ -31,24 +31,24 @@ pub(crate) fn documents() -> Vec<(String, Value)> {
 }
 
 /// Returns the schema errors in a document.
-fn mistakes(document: &Value) -> Vec<String> {
+fn schema_errors(document: &Value) -> Vec<String> {
     let text = |key: &str| document[key].as_str().unwrap_or_default();
     match (text("apiVersion"), text("kind")) {
-        ("v1", "Namespace") => of_type::<Namespace>(document),
-        ("v1", "ServiceAccount") => of_type::<ServiceAccount>(document),
-        ("v1", "ConfigMap") => of_type::<ConfigMap>(document),
-        ("v1", "Secret") => of_type::<Secret>(document),
-        ("v1", "Service") => of_type::<Service>(document),
-        ("apps/v1", "StatefulSet") => of_type::<StatefulSet>(document),
-        ("apps/v1", "Deployment") => of_type::<Deployment>(document),
-        ("policy/v1", "PodDisruptionBudget") => of_type::<PodDisruptionBudget>(document),
-        ("rbac.authorization.k8s.io/v1", "Role") => of_type::<Role>(document),
-        ("rbac.authorization.k8s.io/v1", "RoleBinding") => of_type::<RoleBinding>(document),
+        ("v1", "Namespace") => round_trip_errors::<Namespace>(document),
+        ("v1", "ServiceAccount") => round_trip_errors::<ServiceAccount>(document),
+        ("v1", "ConfigMap") => round_trip_errors::<ConfigMap>(document),
+        ("v1", "Secret") => round_trip_errors::<Secret>(document),
+        ("v1", "Service") => round_trip_errors::<Service>(document),
+        ("apps/v1", "StatefulSet") => round_trip_errors::<StatefulSet>(document),
+        ("apps/v1", "Deployment") => round_trip_errors::<Deployment>(document),
+        ("policy/v1", "PodDisruptionBudget") => round_trip_errors::<PodDisruptionBudget>(document),
+        ("rbac.authorization.k8s.io/v1", "Role") => round_trip_errors::<Role>(document),
+        ("rbac.authorization.k8s.io/v1", "RoleBinding") => round_trip_errors::<RoleBinding>(document),
         (version, kind) => vec![format!("no check exists for {kind} in {version}; add its type here")],
     }
 }
 
-fn of_type<T: DeserializeOwned + Serialize>(document: &Value) -> Vec<String> {
+fn round_trip_errors<T: DeserializeOwned + Serialize>(document: &Value) -> Vec<String> {
     let mut lost = Vec::new();
     match serde_json::from_value::<T>(document.clone()) {
         Ok(read) => compare("", document, &serde_json::to_value(read).unwrap(), &mut lost),
@@ -70,8 +70,8 @@ fn compare(at: &str, given: &Value, back: &Value, lost: &mut Vec<String>) {
             }
         }
         (Value::Array(given), Value::Array(back)) if given.len() == back.len() => {
-            for (place, (given, back)) in given.iter().zip(back).enumerate() {
-                compare(&format!("{at}[{place}]"), given, back, lost);
+            for (index, (given, back)) in given.iter().zip(back).enumerate() {
+                compare(&format!("{at}[{index}]"), given, back, lost);
             }
         }
         (given, back) if given == back => {}
@@ -80,35 +80,35 @@ fn compare(at: &str, given: &Value, back: &Value, lost: &mut Vec<String>) {
 }
 
 /// Returns the document with this kind and name.
-fn the(kind: &str, name: &str) -> Value {
-    let is_it = |document: &Value| document["kind"] == kind && document["metadata"]["name"] == name;
-    let found = documents().into_iter().map(|(_, document)| document).find(is_it);
+fn manifest(kind: &str, name: &str) -> Value {
+    let is_match = |document: &Value| document["kind"] == kind && document["metadata"]["name"] == name;
+    let found = documents().into_iter().map(|(_, document)| document).find(is_match);
     found.unwrap_or_else(|| panic!("no {kind} named {name} in the manifests"))
 }
 
 #[test]
-fn every_manifest_is_understood_whole() {
+fn manifests_have_no_schema_errors() {
     for (at, document) in documents() {
-        assert_eq!(mistakes(&document), [""; 0], "{at}");
+        assert_eq!(schema_errors(&document), [""; 0], "{at}");
     }
 }
 
 #[test]
-fn a_field_that_kubernetes_does_not_know_is_found() {
-    let mut set = the("StatefulSet", "phalanx-control");
+fn schema_errors_are_detected() {
+    let mut set = manifest("StatefulSet", "phalanx-control");
     set["spec"]["template"]["spec"]["containers"][0]["readynessProbe"] = json!({});
-    assert_eq!(mistakes(&set), [".spec.template.spec.containers[0].readynessProbe is unknown"]);
-    let mut service = the("Service", "phalanx-control");
+    assert_eq!(schema_errors(&set), [".spec.template.spec.containers[0].readynessProbe is unknown"]);
+    let mut service = manifest("Service", "phalanx-control");
     service["spec"]["publishNotReadyAddresses"] = json!("yes");
-    assert_eq!(mistakes(&service).len(), 1, "a string should not be accepted as a boolean");
+    assert_eq!(schema_errors(&service).len(), 1, "a string should not be accepted as a boolean");
     service["kind"] = json!("Servise");
-    assert_eq!(mistakes(&service).len(), 1);
+    assert_eq!(schema_errors(&service).len(), 1);
 }
 
 #[test]
-fn a_cluster_can_form_and_can_be_rolled() {
-    let set = the("StatefulSet", "phalanx-control");
-    let service = the("Service", "phalanx-control");
+fn stateful_set_supports_formation_and_rolling_updates() {
+    let set = manifest("StatefulSet", "phalanx-control");
+    let service = manifest("Service", "phalanx-control");
     // Pods must be discoverable before they are ready, and need time to drain on termination.
     assert_eq!(service["spec"]["clusterIP"], "None");
     assert_eq!(service["spec"]["publishNotReadyAddresses"], true);
@@ -116,22 +116,25 @@ fn a_cluster_can_form_and_can_be_rolled() {
     assert_eq!(set["spec"]["serviceName"], service["metadata"]["name"]);
     assert!(set["spec"]["template"]["spec"]["terminationGracePeriodSeconds"].as_u64().unwrap() > 100);
     // `expected-controls` must match the number of replicas.
-    let config = the("ConfigMap", "phalanx");
+    let config = manifest("ConfigMap", "phalanx");
     let control: toml::Table = config["data"]["control.toml"].as_str().unwrap().parse().unwrap();
     assert_eq!(control["expected-controls"].as_integer(), set["spec"]["replicas"].as_i64());
-    assert_eq!(the("PodDisruptionBudget", "phalanx-control")["spec"]["maxUnavailable"], 1);
+    assert_eq!(manifest("PodDisruptionBudget", "phalanx-control")["spec"]["maxUnavailable"], 1);
 }
 
 #[test]
-fn names_mean_something_that_is_there() {
+fn references_between_manifests_resolve() {
     let known: BTreeSet<(String, String)> = documents()
         .iter()
-        .map(|(_, it)| {
-            (it["kind"].as_str().unwrap().to_owned(), it["metadata"]["name"].as_str().unwrap().to_owned())
+        .map(|(_, document)| {
+            (
+                document["kind"].as_str().unwrap().to_owned(),
+                document["metadata"]["name"].as_str().unwrap().to_owned(),
+            )
         })
         .collect();
     for (kind, name) in [("StatefulSet", "phalanx-control"), ("Deployment", "phalanx-worker")] {
-        let workload = the(kind, name);
+        let workload = manifest(kind, name);
         let pod = &workload["spec"]["template"];
         assert_eq!(workload["spec"]["selector"]["matchLabels"], pod["metadata"]["labels"], "{name}");
         let mut volumes: BTreeSet<&str> = BTreeSet::new();
@@ -151,8 +154,11 @@ fn names_mean_something_that_is_there() {
             assert!(volumes.contains(mount["name"].as_str().unwrap()), "{name}: {mount}");
         }
     }
-    let set = the("StatefulSet", "phalanx-control");
-    assert_eq!(the("Service", "phalanx-control")["spec"]["selector"], set["spec"]["selector"]["matchLabels"]);
+    let set = manifest("StatefulSet", "phalanx-control");
+    assert_eq!(
+        manifest("Service", "phalanx-control")["spec"]["selector"],
+        set["spec"]["selector"]["matchLabels"]
+    );
     let account = set["spec"]["template"]["spec"]["serviceAccountName"].as_str().unwrap().to_owned();
     assert!(known.contains(&("ServiceAccount".to_owned(), account)));
 }

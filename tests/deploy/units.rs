@@ -30,7 +30,7 @@ const KEYS: &[(&str, &str)] = &[
 ];
 
 /// Parses a unit into its section, key and value entries, in order.
-fn read(text: &str) -> Result<Vec<(String, String, String)>, String> {
+fn parse(text: &str) -> Result<Vec<(String, String, String)>, String> {
     let (mut section, mut entries) = (String::new(), Vec::new());
     for line in text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')) {
         if let Some(name) = line.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
@@ -44,11 +44,11 @@ fn read(text: &str) -> Result<Vec<(String, String, String)>, String> {
     Ok(entries)
 }
 
-fn unknown(text: &str) -> Result<Vec<String>, String> {
+fn unknown_keys(text: &str) -> Result<Vec<String>, String> {
     let is_known = |section: &str, key: &str| {
         KEYS.iter().any(|(name, keys)| *name == section && keys.split_whitespace().any(|known| known == key))
     };
-    let entries = read(text)?.into_iter();
+    let entries = parse(text)?.into_iter();
     Ok(entries
         .filter(|(section, key, _)| !is_known(section, key))
         .map(|(section, key, _)| format!("[{section}] {key}"))
@@ -56,28 +56,28 @@ fn unknown(text: &str) -> Result<Vec<String>, String> {
 }
 
 #[test]
-fn every_key_of_a_unit_is_known() {
+fn units_use_only_known_keys() {
     for path in files("systemd", "service").into_iter().chain(files("systemd", "conf")) {
         let text = fs::read_to_string(&path).unwrap();
-        assert_eq!(unknown(&text).unwrap(), [""; 0], "{}", path.display());
+        assert_eq!(unknown_keys(&text).unwrap(), [""; 0], "{}", path.display());
     }
-    assert_eq!(unknown("[Service]\nNotifyAcess=main\n").unwrap(), ["[Service] NotifyAcess"]);
-    assert!(unknown("[Service]\nNotifyAccess\n").is_err());
+    assert_eq!(unknown_keys("[Service]\nNotifyAcess=main\n").unwrap(), ["[Service] NotifyAcess"]);
+    assert!(unknown_keys("[Service]\nNotifyAccess\n").is_err());
 }
 
 /// Returns the diagnostics of `systemd-analyze verify` for a unit, with the built binary in place of the
 /// installed one.
 fn verify(name: &str, text: &str) -> String {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join(name);
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join(name);
     fs::write(&path, text.replace(INSTALLED, program().to_str().unwrap())).unwrap();
     let output = Command::new("systemd-analyze")
         .arg("verify")
         .arg(&path)
         .output()
         .expect("systemd-analyze should be installed");
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    if output.status.success() || !said.is_empty() { said } else { format!("{}", output.status) }
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    if output.status.success() || !stderr.is_empty() { stderr } else { format!("{}", output.status) }
 }
 
 #[test]
@@ -86,15 +86,15 @@ fn systemd_finds_nothing_wrong() {
         let name = path.file_name().unwrap().to_str().unwrap().to_owned();
         let text = fs::read_to_string(&path).unwrap();
         assert_eq!(verify(&name, &text), "", "{name}");
-        let planted = verify(&name, &text.replace("NotifyAccess=main", "NotifyAcess=main"));
-        assert!(planted.contains("NotifyAcess"), "a misspelled key should be reported: {planted}");
+        let with_typo = verify(&name, &text.replace("NotifyAccess=main", "NotifyAcess=main"));
+        assert!(with_typo.contains("NotifyAcess"), "a misspelled key should be reported: {with_typo}");
     }
 }
 
 /// The units may only use specifiers that systemd 249 (Ubuntu 22.04) supports; see "Specifiers" in
 /// systemd.unit(5). That version treats newer specifiers as literal text.
 #[test]
-fn units_need_no_later_systemd_than_people_have() {
+fn units_use_only_specifiers_of_systemd_249() {
     for path in files("systemd", "service") {
         let text = fs::read_to_string(&path).unwrap();
         let used: BTreeSet<&str> = text.split('%').skip(1).map(|rest| &rest[..1]).collect();
@@ -104,9 +104,9 @@ fn units_need_no_later_systemd_than_people_have() {
 }
 
 #[test]
-fn a_unit_tells_systemd_and_the_program_the_same() {
+fn unit_directives_match_the_agent_environment() {
     for path in files("systemd", "service") {
-        let entries = read(&fs::read_to_string(&path).unwrap()).unwrap();
+        let entries = parse(&fs::read_to_string(&path).unwrap()).unwrap();
         let value = |key: &str| {
             let found = entries.iter().find(|(_, name, _)| name == key);
             found.map(|(.., value)| value.as_str()).unwrap_or_default()

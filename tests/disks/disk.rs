@@ -10,23 +10,23 @@ pub(crate) struct Disk {
     /// An idle process that keeps the mount namespace alive.
     holder: Child,
     /// The mount point as seen from outside the namespace, through `/proc`.
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 impl Disk {
     /// Creates `directory` and mounts a tmpfs of the given size on it.
-    pub(crate) fn mount(folder: &Path, size: &str) -> Self {
-        fs::create_dir(folder).unwrap();
+    pub(crate) fn mount(directory: &Path, size: &str) -> Self {
+        fs::create_dir(directory).unwrap();
         let script = r#"mount -t tmpfs -o "size=$2" tmpfs "$1" && echo mounted && exec sleep infinity"#;
         let mut holder = Command::new("unshare");
-        holder.args(["--mount", "sh", "-c", script, "sh"]).arg(folder).arg(size);
+        holder.args(["--mount", "sh", "-c", script, "sh"]).arg(directory).arg(size);
         let mut holder = holder.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap();
-        let mut said = [0; 8];
-        std::io::Read::read_exact(holder.stdout.as_mut().unwrap(), &mut said)
+        let mut confirmation = [0; 8];
+        std::io::Read::read_exact(holder.stdout.as_mut().unwrap(), &mut confirmation)
             .expect("the tmpfs should be mounted");
         let root = PathBuf::from(format!("/proc/{}/root", holder.id()));
-        let folder = root.join(folder.strip_prefix("/").unwrap());
-        Self { holder, folder }
+        let directory = root.join(directory.strip_prefix("/").unwrap());
+        Self { holder, directory }
     }
 
     /// Returns a command that runs `program` in the disk's mount namespace. `nsenter` uses `exec`, so the
@@ -39,30 +39,32 @@ impl Disk {
 
     /// Uses up all free space with one file.
     pub(crate) fn fill(&self) {
-        let mut file = File::create(self.folder.join("fill")).unwrap();
+        let mut file = File::create(self.directory.join("fill")).unwrap();
         while file.write_all(&[0; 4_096]).is_ok() {}
     }
 
     /// Uses up all free inodes, so that not even an empty file can be created.
     pub(crate) fn fill_with_files(&self) {
-        while File::create(self.folder.join(format!("fill-{}", fs::read_dir(&self.folder).unwrap().count())))
-            .is_ok()
+        while File::create(
+            self.directory.join(format!("fill-{}", fs::read_dir(&self.directory).unwrap().count())),
+        )
+        .is_ok()
         {}
     }
 
     /// Deletes the file that [`Self::fill`] created.
-    pub(crate) fn make_room(&self) {
-        fs::remove_file(self.folder.join("fill")).unwrap();
+    pub(crate) fn free_space(&self) {
+        fs::remove_file(self.directory.join("fill")).unwrap();
     }
 
     pub(crate) fn has(&self, file: &str) -> bool {
-        self.folder.join(file).exists()
+        self.directory.join(file).exists()
     }
 
     /// Returns whether `file` contains `text`.
-    pub(crate) fn contains(&self, file: &str, words: &str) -> bool {
-        let bytes = fs::read(self.folder.join(file)).unwrap_or_default();
-        bytes.windows(words.len()).any(|window| window == words.as_bytes())
+    pub(crate) fn contains(&self, file: &str, text: &str) -> bool {
+        let bytes = fs::read(self.directory.join(file)).unwrap_or_default();
+        bytes.windows(text.len()).any(|window| window == text.as_bytes())
     }
 }
 

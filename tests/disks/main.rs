@@ -22,44 +22,44 @@ use tests::program;
 use disk::Disk;
 
 /// The timeout of every wait. It exceeds the store's longest retry backoff, even on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
-const PAUSE: Duration = Duration::from_millis(50);
+const TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Returns the spec of a job with no instances, padded with `bytes` bytes to control its stored size.
 fn job(name: &str, bytes: usize) -> String {
-    let words = "x".repeat(bytes);
-    format!("name = \"{name}\"\ncount = 0\n[process]\nprogram = \"sh\"\narguments = [\"{words}\"]\n")
+    let padding = "x".repeat(bytes);
+    format!("name = \"{name}\"\ncount = 0\n[process]\nprogram = \"sh\"\narguments = [\"{padding}\"]\n")
 }
 
 /// Runs `phalanx` with `arguments` and writes its stdout to a file that only the owner can read.
-fn write_secret(folder: &Path, file: &str, arguments: &[&str]) {
-    let secret = Command::new(program()).args(arguments).current_dir(folder).output().unwrap();
+fn write_secret(directory: &Path, file: &str, arguments: &[&str]) {
+    let secret = Command::new(program()).args(arguments).current_dir(directory).output().unwrap();
     let mut options = fs::OpenOptions::new();
-    let mut file = options.write(true).create(true).mode(0o600).open(folder.join(file)).unwrap();
+    let mut file = options.write(true).create(true).mode(0o600).open(directory.join(file)).unwrap();
     file.write_all(&secret.stdout).unwrap();
 }
 
 /// A control node whose store is on a small disk that survives agent restarts.
-struct Stage {
-    folder: tempfile::TempDir,
+struct Fixture {
+    directory: tempfile::TempDir,
     disk: Disk,
     agent: Option<Child>,
 }
 
-impl Stage {
+impl Fixture {
     fn new() -> Self {
         Self::with_disk("4m")
     }
 
     fn with_disk(size: &str) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        write_secret(folder.path(), "secret", &["secret", "generate"]);
-        let disk = Disk::mount(&folder.path().join("disk"), size);
-        Self { folder, disk, agent: None }
+        let directory = tempfile::tempdir().unwrap();
+        write_secret(directory.path(), "secret", &["secret", "generate"]);
+        let disk = Disk::mount(&directory.path().join("disk"), size);
+        Self { directory, disk, agent: None }
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.directory.path().join(name)
     }
 
     fn start(&mut self) {
@@ -83,7 +83,7 @@ impl Stage {
         agent.arg("--data-dir").arg(self.path("disk").join("c1")).args(arguments);
         let log = fs::OpenOptions::new().append(true).create(true).open(self.path("log")).unwrap();
         self.agent = Some(agent.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().unwrap());
-        self.until("the node is ready", |stage| stage.status()["ready"] == true);
+        self.until("the node is ready", |fixture| fixture.status()["ready"] == true);
     }
 
     fn kill(&mut self) {
@@ -93,26 +93,26 @@ impl Stage {
     }
 
     /// Runs a CLI command against the node and returns its stdout, ignoring the exit status.
-    fn ask(&self, arguments: &[&str]) -> String {
+    fn cli(&self, arguments: &[&str]) -> String {
         let mut command = Command::new(program());
         command.args(arguments).arg("--socket").arg(self.path("c1.sock")).stdin(Stdio::null());
         String::from_utf8(command.output().unwrap().stdout).unwrap()
     }
 
     fn status(&self) -> Value {
-        serde_json::from_str(&self.ask(&["status", "-o", "json"])).unwrap_or_default()
+        serde_json::from_str(&self.cli(&["status", "-o", "json"])).unwrap_or_default()
     }
 
     fn apply(&self, name: &str, bytes: usize) {
         let path = self.path("job.toml");
         fs::write(&path, job(name, bytes)).unwrap();
-        let applied = self.ask(&["job", "apply", path.to_str().unwrap(), "-o", "json"]);
+        let applied = self.cli(&["job", "apply", path.to_str().unwrap(), "-o", "json"]);
         assert!(applied.contains(name), "{name} was not accepted: {applied}; {}", self.log());
     }
 
     fn jobs(&self) -> Vec<String> {
         let names = ["before", "meanwhile", "afterwards"];
-        let listed = self.ask(&["job", "ls", "-o", "json"]);
+        let listed = self.cli(&["job", "ls", "-o", "json"]);
         names.into_iter().filter(|name| listed.contains(name)).map(str::to_owned).collect()
     }
 
@@ -121,17 +121,17 @@ impl Stage {
     }
 
     fn until(&self, what: &str, holds: impl Fn(&Self) -> bool) {
-        for _ in 0..PATIENCE.as_millis() / PAUSE.as_millis() {
+        for _ in 0..TIMEOUT.as_millis() / POLL_INTERVAL.as_millis() {
             if holds(self) {
                 return;
             }
-            std::thread::sleep(PAUSE);
+            std::thread::sleep(POLL_INTERVAL);
         }
-        panic!("timed out after {PATIENCE:?} waiting until {what}; {}", self.log());
+        panic!("timed out after {TIMEOUT:?} waiting until {what}; {}", self.log());
     }
 }
 
-impl Drop for Stage {
+impl Drop for Fixture {
     fn drop(&mut self) {
         if let Some(agent) = &mut self.agent {
             // `kill` may fail if the process has already exited.
@@ -142,50 +142,53 @@ impl Drop for Stage {
 }
 
 #[test]
-fn what_was_accepted_while_the_disk_was_full_is_there_after_a_crash() {
-    let mut stage = Stage::new();
-    stage.start();
-    stage.apply("before", 1);
-    stage.disk.fill();
-    stage.apply("meanwhile", 30_000);
-    stage.until("the node reports that its store is behind", |stage| {
-        stage.status()["notices"][0]["notice"] == "store-behind"
+fn changes_accepted_on_a_full_disk_survive_a_later_crash() {
+    let mut fixture = Fixture::new();
+    fixture.start();
+    fixture.apply("before", 1);
+    fixture.disk.fill();
+    fixture.apply("meanwhile", 30_000);
+    fixture.until("the node reports that its store is behind", |fixture| {
+        fixture.status()["notices"][0]["notice"] == "store-behind"
     });
-    let status = stage.status();
+    let status = fixture.status();
     assert_eq!(status["ready"], true, "the node should stay ready");
     assert!(status["explanation"].as_str().unwrap().contains("changes are not stored"), "{status}");
-    stage.disk.make_room();
-    stage.apply("afterwards", 1);
-    stage.until("all changes are stored", |stage| stage.status()["notices"] == Value::Array(Vec::new()));
-    let told = |words| stage.log().matches(words).count();
+    fixture.disk.free_space();
+    fixture.apply("afterwards", 1);
+    fixture
+        .until("all changes are stored", |fixture| fixture.status()["notices"] == Value::Array(Vec::new()));
+    let occurrences = |text| fixture.log().matches(text).count();
     assert_eq!(
-        (told("WARN phalanx::runtime::store_writer"), told("the store works again")),
+        (occurrences("WARN phalanx::runtime::store_writer"), occurrences("the store works again")),
         (1, 1),
         "{}",
-        stage.log()
+        fixture.log()
     );
     // The last change is only persisted by the store's next write.
-    stage.until("the last job is stored too", |stage| stage.disk.contains("c1/node.redb", "afterwards"));
-    stage.kill();
-    stage.start();
-    stage.until("all jobs are restored", |stage| stage.jobs() == ["before", "meanwhile", "afterwards"]);
+    fixture
+        .until("the last job is stored too", |fixture| fixture.disk.contains("c1/node.redb", "afterwards"));
+    fixture.kill();
+    fixture.start();
+    fixture.until("all jobs are restored", |fixture| fixture.jobs() == ["before", "meanwhile", "afterwards"]);
 }
 
 #[test]
-fn what_must_be_written_down_is_refused_while_the_disk_is_full() {
-    let mut stage = Stage::new();
-    stage.start_with(&["--audit", "must"]);
-    let publish = |stage: &Stage, name: &str| stage.ask(&["publish", name, "-o", "json"]).contains(name);
-    assert!(publish(&stage, "before"));
-    stage.disk.fill();
+fn mandatory_audit_rejects_changes_while_the_disk_is_full() {
+    let mut fixture = Fixture::new();
+    fixture.start_with(&["--audit", "must"]);
+    let publish =
+        |fixture: &Fixture, name: &str| fixture.cli(&["publish", name, "-o", "json"]).contains(name);
+    assert!(publish(&fixture, "before"));
+    fixture.disk.fill();
     // The last page of the audit log still has space for a few lines.
-    stage.until("a change is rejected", |stage| !publish(stage, "meanwhile"));
-    assert_eq!(stage.status()["ready"], true, "the node should stay ready");
-    stage.disk.make_room();
-    assert!(publish(&stage, "afterwards"));
-    stage.kill();
-    stage.start_with(&["--audit", "must"]);
-    let audit = stage.ask(&["audit", "--who", "uid:0", "-o", "json"]);
+    fixture.until("a change is rejected", |fixture| !publish(fixture, "meanwhile"));
+    assert_eq!(fixture.status()["ready"], true, "the node should stay ready");
+    fixture.disk.free_space();
+    assert!(publish(&fixture, "afterwards"));
+    fixture.kill();
+    fixture.start_with(&["--audit", "must"]);
+    let audit = fixture.cli(&["audit", "--who", "uid:0", "-o", "json"]);
     let audit: Value = serde_json::from_str(&audit).unwrap();
     let lines = audit.as_array().unwrap();
     let ends = [lines.first(), lines.last()].map(|line| line.unwrap()["object"].as_str().unwrap());

@@ -26,15 +26,15 @@ pub(crate) fn image(mark: &str) -> Image {
     let advice = "install the Debian package busybox-static";
     let busybox = fs::read("/bin/busybox").unwrap_or_else(|error| panic!("/bin/busybox: {error}; {advice}"));
     let mut layer = Tar::default();
-    layer.folder("bin/");
+    layer.directory("bin/");
     layer.file("bin/busybox", 0o755, &busybox);
     for program in PROGRAMS {
         layer.link(&format!("bin/{program}"), "busybox");
     }
-    layer.folder("tmp/");
-    layer.folder("work/");
+    layer.directory("tmp/");
+    layer.directory("work/");
     layer.file("mark", 0o644, mark.as_bytes());
-    let layer = layer.end();
+    let layer = layer.finish();
     let architecture = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
     let config = json!({
         "architecture": architecture,
@@ -53,7 +53,7 @@ pub(crate) fn archive(image: &Image, names: &[&str]) -> Vec<u8> {
     tar.file(&config, 0o644, &image.config);
     tar.file("layer.tar", 0o644, &image.layer);
     tar.file("manifest.json", 0o644, manifest.to_string().as_bytes());
-    tar.end()
+    tar.finish()
 }
 
 /// Returns the SHA-256 hash of `bytes` in hexadecimal.
@@ -70,7 +70,7 @@ pub(crate) fn sha256(bytes: &[u8]) -> String {
 struct Tar(Vec<u8>);
 
 impl Tar {
-    fn folder(&mut self, name: &str) {
+    fn directory(&mut self, name: &str) {
         self.header(name, 0o777, 0, b'5', "");
     }
 
@@ -103,7 +103,7 @@ impl Tar {
         self.0.extend_from_slice(&header);
     }
 
-    fn end(mut self) -> Vec<u8> {
+    fn finish(mut self) -> Vec<u8> {
         self.0.resize(self.0.len() + 1024, 0);
         self.0
     }

@@ -10,14 +10,14 @@ use tempfile::TempDir;
 use tests::until;
 
 /// The advice shown if the daemon cannot start.
-const NEEDS: &str = "these tests start Docker daemons: run them as root with the Debian packages docker.io and \
+const REQUIREMENTS: &str = "these tests start Docker daemons: run them as root with the Debian packages docker.io and \
      busybox-static installed, or skip the test binary `docker`";
 
 /// How long the daemon may take to respond or to exit before it is considered hung.
-const ANSWER_MAX: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 
 /// How often to check whether the daemon has exited.
-const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The maximum number of attempts to start the daemon.
 const STARTS_MAX: u32 = 3;
@@ -39,7 +39,7 @@ const PODMAN: &str = "[containers]\ndefault_ulimits = [\"nofile=1024:1024\", \"n
 
 /// A running daemon. It is stopped on drop, or by the kernel if the test process dies.
 pub(crate) struct Daemon {
-    folder: TempDir,
+    directory: TempDir,
     process: Option<Child>,
     engine: Engine,
 }
@@ -53,27 +53,27 @@ impl Daemon {
     /// Starts a daemon of the given engine and waits until it responds.
     pub(crate) async fn start_as(engine: Engine) -> Self {
         // Keep the path short, because a Unix socket path is limited to about 100 bytes.
-        let folder = tempfile::Builder::new().prefix("pd-").tempdir_in("/tmp").unwrap();
-        let mut daemon = Self { folder, process: None, engine };
+        let directory = tempfile::Builder::new().prefix("pd-").tempdir_in("/tmp").unwrap();
+        let mut daemon = Self { directory, process: None, engine };
         fs::write(daemon.path("daemon.json"), "{}").unwrap();
         fs::write(daemon.path("containers.conf"), PODMAN).unwrap();
-        daemon.begin(&[]).await;
+        daemon.launch(&[]).await;
         daemon
     }
 
     /// Starts or restarts the daemon with extra `options`, and waits until it responds. Retries if the daemon
     /// exits, as an init system would: after a kill, it can find the PID of a dead containerd and time out
     /// waiting for it.
-    pub(crate) async fn begin(&mut self, options: &[&str]) {
+    pub(crate) async fn launch(&mut self, options: &[&str]) {
         let mut starts = 1;
         self.spawn(options);
         until("the daemon responds", async || {
             if let Some(status) = self.process.as_mut().unwrap().try_wait().unwrap() {
-                assert!(starts < STARTS_MAX, "the daemon exited ({status}); {NEEDS}:\n{}", self.log());
+                assert!(starts < STARTS_MAX, "the daemon exited ({status}); {REQUIREMENTS}:\n{}", self.log());
                 starts += 1;
                 self.spawn(options);
             }
-            self.answers()
+            self.responds()
         })
         .await;
     }
@@ -84,19 +84,19 @@ impl Daemon {
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "TERM"]);
         match self.engine {
-            Engine::Docker => self.name_docker(&mut command),
+            Engine::Docker => self.add_docker_args(&mut command),
             Engine::DockerWithoutLimits => {
                 command.args(["unshare", "--mount", "sh", "-c", WITHOUT_LIMITS]);
-                self.name_docker(&mut command);
+                self.add_docker_args(&mut command);
             }
-            Engine::Podman => self.name_podman(&mut command),
+            Engine::Podman => self.add_podman_args(&mut command),
         }
         command.args(options).stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
-        let process = command.spawn().unwrap_or_else(|error| panic!("setpriv: {error}; {NEEDS}"));
+        let process = command.spawn().unwrap_or_else(|error| panic!("setpriv: {error}; {REQUIREMENTS}"));
         self.process = Some(process);
     }
 
-    fn name_podman(&self, command: &mut Command) {
+    fn add_podman_args(&self, command: &mut Command) {
         command.env("CONTAINERS_CONF", self.path("containers.conf")).arg("podman");
         command.arg("--root").arg(self.path("data")).arg("--runroot").arg(self.path("exec"));
         command.args([
@@ -109,7 +109,7 @@ impl Daemon {
         command.arg("--time=0").arg(format!("unix://{}", self.socket().display()));
     }
 
-    fn name_docker(&self, command: &mut Command) {
+    fn add_docker_args(&self, command: &mut Command) {
         command.args(["dockerd", "--bridge=none", "--iptables=false", "--ip6tables=false"]);
         command.args(["--ip-masq=false", "--storage-driver=vfs", "--shutdown-timeout=1"]);
         for (option, path) in [
@@ -123,7 +123,7 @@ impl Daemon {
         command.arg(format!("--host=unix://{}", self.socket().display()));
     }
 
-    fn answers(&self) -> bool {
+    fn responds(&self) -> bool {
         use std::io::{Read, Write};
         let Ok(mut stream) = std::os::unix::net::UnixStream::connect(self.socket()) else { return false };
         let _ = stream.set_read_timeout(Some(Duration::from_secs(5)));
@@ -134,7 +134,7 @@ impl Daemon {
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.directory.path().join(name)
     }
 
     /// Returns the path of the daemon's socket.
@@ -171,7 +171,7 @@ impl Daemon {
     /// forever.
     fn client(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new("timeout");
-        command.arg(ANSWER_MAX.as_secs().to_string()).arg("docker");
+        command.arg(TIMEOUT.as_secs().to_string()).arg("docker");
         command.arg(format!("--host=unix://{}", self.socket().display())).args(arguments);
         command
     }
@@ -179,7 +179,7 @@ impl Daemon {
     /// Runs the `docker` CLI against this daemon, asserts success and returns its stdout.
     pub(crate) fn docker(&self, arguments: &[&str]) -> String {
         let output =
-            self.client(arguments).output().unwrap_or_else(|error| panic!("docker: {error}; {NEEDS}"));
+            self.client(arguments).output().unwrap_or_else(|error| panic!("docker: {error}; {REQUIREMENTS}"));
         assert!(
             output.status.success(),
             "docker {arguments:?}: {}, {}; daemon log:\n{}",
@@ -192,10 +192,10 @@ impl Daemon {
 }
 
 /// Returns whether `process` exits within [`TIMEOUT`].
-fn ends(process: &mut Child) -> bool {
-    let looks = ANSWER_MAX.as_millis() / LOOK_INTERVAL.as_millis();
-    (0..looks).any(|_| {
-        thread::sleep(LOOK_INTERVAL);
+fn exits_in_time(process: &mut Child) -> bool {
+    let polls = TIMEOUT.as_millis() / POLL_INTERVAL.as_millis();
+    (0..polls).any(|_| {
+        thread::sleep(POLL_INTERVAL);
         !matches!(process.try_wait(), Ok(None))
     })
 }
@@ -216,16 +216,16 @@ impl Drop for Daemon {
             let _ = self.client(&["rm", "--force"]).args(containers).output();
         }
         kill("TERM", process.id());
-        if !ends(&mut process) {
+        if !exits_in_time(&mut process) {
             eprintln!("the daemon did not exit; killing it. Its log:\n{}", self.log());
             let _ = process.kill();
         }
         let _ = process.wait();
         // The daemon leaves the host's network namespace mounted, which would prevent deleting the directory.
         let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
-        let folder = self.folder.path().to_string_lossy();
+        let directory = self.directory.path().to_string_lossy();
         for mount in mounts.lines().filter_map(|line| line.split(' ').nth(1)) {
-            if mount.starts_with(&*folder) {
+            if mount.starts_with(&*directory) {
                 let _ = Command::new("umount").args(["--lazy", mount]).status();
             }
         }

@@ -7,7 +7,7 @@ use phalanx_drivers::docker::{Container, DockerError};
 use phalanx_drivers::health::{HealthCheck, Probe};
 use tests::{first, soon, until};
 
-use crate::stage::{PATIENT, Stage, shell};
+use crate::fixture::{Fixture, TRAPS_SIGNALS, shell};
 
 /// Returns a health check that runs `script` in the container, with no start period.
 fn check(script: &str, timeout: Duration) -> HealthCheck {
@@ -18,10 +18,10 @@ fn check(script: &str, timeout: Duration) -> HealthCheck {
 }
 
 /// Waits until a container is stopped for failing its health check, and returns the reason.
-async fn why_it_failed(stage: &Stage, container: &Container) -> String {
+async fn failure_reason(fixture: &Fixture, container: &Container) -> String {
     let end = soon("the container's task fails", container.finished()).await;
     assert!(matches!(end, Err(TaskError::Failed(DockerError::ExitedBadly(_)))), "{end:?}");
-    let worker = stage.worker();
+    let worker = fixture.worker();
     let note = first("the task's exit status is recorded", async || {
         worker.task_note(container.task().id()).await.ok()?
     })
@@ -30,36 +30,36 @@ async fn why_it_failed(stage: &Stage, container: &Container) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_container_that_fails_its_check_is_stopped() {
-    let stage = Stage::start().await;
-    let script = format!("touch /well; trap 'rm /well' USR2; {PATIENT}");
-    let look = check("test -e /well || { echo ill >&2; exit 4; }", Duration::from_secs(60));
+async fn container_that_fails_its_health_check_is_stopped() {
+    let fixture = Fixture::start().await;
+    let script = format!("touch /well; trap 'rm /well' USR2; {TRAPS_SIGNALS}");
+    let health_check = check("test -e /well || { echo ill >&2; exit 4; }", Duration::from_secs(60));
     // Allow a start period, because the first check may run before the file exists.
-    let mut patient = look.clone();
-    patient.start_period = Duration::from_secs(600);
-    let container = stage.run(shell(&script).health_check(&patient).unwrap()).await;
-    stage.ready(&container).await;
-    let (worker, task) = (stage.worker(), container.task().id().clone());
+    let mut lenient = health_check.clone();
+    lenient.start_period = Duration::from_secs(600);
+    let container = fixture.run(shell(&script).health_check(&lenient).unwrap()).await;
+    fixture.ready(&container).await;
+    let (worker, task) = (fixture.worker(), container.task().id().clone());
     until("the container is healthy", async || worker.task_health(&task).await == Ok(Some(true))).await;
     container.signal(12).await.unwrap();
-    let why = why_it_failed(&stage, &container).await;
+    let why = failure_reason(&fixture, &container).await;
     assert!(why.starts_with("its health check (sh -c test -e /well"), "{why}");
     assert!(why.ends_with("has failed 2 times in a row: exit code 4: ill"), "{why}");
-    stage.end().await;
+    fixture.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_check_that_hangs_in_a_container_fails_and_is_not_repeated() {
-    let stage = Stage::start().await;
+async fn hanging_health_check_fails_and_is_not_started_again() {
+    let fixture = Fixture::start().await;
     let hangs = check("echo x >> /looks; sleep 100000", Duration::from_millis(200));
     let script = "trap 'cat /looks; exit 5' TERM; while :; do sleep 0.05; done";
-    let container = stage.run(shell(script).health_check(&hangs).unwrap()).await;
-    let why = why_it_failed(&stage, &container).await;
+    let container = fixture.run(shell(script).health_check(&hangs).unwrap()).await;
+    let why = failure_reason(&fixture, &container).await;
     assert!(
         why.ends_with("the previous health check command is still running: no response within 200ms"),
         "{why}"
     );
-    let details = stage.worker().task_details(container.task().id()).await.unwrap().unwrap();
+    let details = fixture.worker().task_details(container.task().id()).await.unwrap().unwrap();
     assert_eq!(details.log.iter().filter(|line| *line == "x").count(), 1, "{details:?}");
-    stage.end().await;
+    fixture.shutdown().await;
 }

@@ -4,7 +4,7 @@ use phalanx::CallError;
 use phalanx_drivers::docker::{DockerError, EXEC_OUTPUT_BYTES_MAX, Exec};
 use tests::soon;
 
-use crate::stage::{DEAF, Stage, shell};
+use crate::fixture::{Fixture, IGNORES_SIGTERM, shell};
 
 fn command(script: &str) -> Exec {
     Exec { command: ["sh", "-c", script].map(str::to_owned).into(), ..Exec::default() }
@@ -20,7 +20,7 @@ fn usage_bytes(column: &str) -> Option<f64> {
 }
 
 #[test]
-fn the_usage_is_parsed_in_its_own_unit() {
+fn usage_is_parsed_in_its_own_unit() {
     assert_eq!(usage_bytes("512KiB / 64MiB\n"), Some(524_288.0));
     assert_eq!(usage_bytes("1.5MiB / 64MiB"), Some(1_572_864.0));
     assert_eq!(usage_bytes("0B / 2GiB"), Some(0.0));
@@ -28,11 +28,11 @@ fn the_usage_is_parsed_in_its_own_unit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn commands_run_inside_and_stats_are_there() {
-    let stage = Stage::start_with(|policy| policy.allow_exec()).await;
+async fn exec_and_stats_work_on_a_running_container() {
+    let fixture = Fixture::start_with(|policy| policy.allow_exec()).await;
     let limits = phalanx_drivers::docker::Limits { memory_bytes: Some(64 << 20), ..Default::default() };
-    let container = stage.run(shell(DEAF).limits(limits)).await;
-    stage.ready(&container).await;
+    let container = fixture.run(shell(IGNORES_SIGTERM).limits(limits)).await;
+    fixture.ready(&container).await;
 
     let mut exec = command("echo $A; pwd; id -u; echo oops >&2; exit 3");
     exec.environment.insert("A".to_owned(), "given".to_owned());
@@ -57,7 +57,7 @@ async fn commands_run_inside_and_stats_are_there() {
     let writes = command("head -c 30000000 /dev/zero > /tmp/file");
     assert_eq!(soon("the file is written", container.exec(writes)).await.unwrap().exit_code, 0);
     let ours = soon("the stats arrive", container.stats()).await.unwrap().memory_bytes;
-    let shown = stage.daemon.docker(&["stats", "--no-stream", "--format", "{{.MemUsage}}"]);
+    let shown = fixture.daemon.docker(&["stats", "--no-stream", "--format", "{{.MemUsage}}"]);
     let theirs = usage_bytes(&shown).expect(&shown);
     assert!((ours as f64 - theirs).abs() < 4_000_000.0, "{ours} bytes, but docker reports {shown}");
 
@@ -66,17 +66,17 @@ async fn commands_run_inside_and_stats_are_there() {
     let not_running = CallError::Failed(DockerError::NotRunning);
     assert_eq!(container.exec(command("true")).await, Err(not_running.clone()));
     assert_eq!(container.stats().await, Err(not_running));
-    stage.end().await;
+    fixture.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn commands_are_refused_unless_the_policy_allows_them() {
-    let stage = Stage::start().await;
-    let container = stage.shell(DEAF).await;
-    stage.ready(&container).await;
+async fn exec_is_refused_unless_the_policy_allows_it() {
+    let fixture = Fixture::start().await;
+    let container = fixture.shell(IGNORES_SIGTERM).await;
+    fixture.ready(&container).await;
     let error = container.exec(command("true")).await.unwrap_err();
     assert!(matches!(&error, CallError::Failed(DockerError::Refused(_))), "{error:?}");
     container.signal(9).await.unwrap();
     soon("the container exits", container.finished()).await.unwrap();
-    stage.end().await;
+    fixture.shutdown().await;
 }

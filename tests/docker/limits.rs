@@ -5,86 +5,86 @@ use phalanx_drivers::docker::{DockerError, Limits, MountSource};
 use tests::{first, soon, until};
 
 use crate::daemon::Engine;
-use crate::stage::{DEAF, Stage, shell};
+use crate::fixture::{Fixture, IGNORES_SIGTERM, shell};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_takes_too_much_memory_is_killed_and_the_end_says_so() {
+async fn memory_and_process_limits_are_enforced() {
     let all = Limits { memory_bytes: Some(32 << 20), processes: Some(20), cpu_percent: Some(150) };
-    let stage = Stage::start_with(|policy| policy.limits(all)).await;
+    let fixture = Fixture::start_with(|policy| policy.limits(all)).await;
     // A requested limit above the policy's limit is lowered to it.
-    let asked = Limits { memory_bytes: Some(1 << 40), ..Limits::default() };
-    let greedy = shell("exec dd if=/dev/zero of=/dev/null bs=128M count=1").limits(asked);
+    let requested = Limits { memory_bytes: Some(1 << 40), ..Limits::default() };
+    let greedy = shell("exec dd if=/dev/zero of=/dev/null bs=128M count=1").limits(requested);
     // The container is always killed, but the daemon may see the exit before the OOM event, so retry.
     first("the daemon reports the OOM kill", async || {
-        let finished = stage.finish(greedy.clone()).await;
+        let finished = fixture.finish(greedy.clone()).await;
         assert_eq!(finished.exit_code, 128 + 9, "{finished:?}");
         finished.oom_killed.then_some(())
     })
     .await;
 
-    let modest = stage.finish(shell("dd if=/dev/zero of=/dev/null bs=1M count=1")).await;
+    let modest = fixture.finish(shell("dd if=/dev/zero of=/dev/null bs=1M count=1")).await;
     assert_eq!((modest.exit_code, modest.oom_killed), (0, false));
 
     let script = "i=0; while test $i -lt 40; do sleep 1000 & i=$((i+1)); done; echo all";
-    let finished = stage.finish(shell(script)).await;
+    let finished = fixture.finish(shell(script)).await;
     assert!(finished.exit_code != 0 && !finished.last_lines.contains(&"all".to_owned()), "{finished:?}");
-    stage.end().await;
+    fixture.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_limit_that_the_daemon_cannot_hold_refuses_the_container() {
-    let stage = Stage::start_on(Engine::DockerWithoutLimits, |policy| policy).await;
-    let container = stage.shell("echo unlimited").await;
+    let fixture = Fixture::start_on(Engine::DockerWithoutLimits, |policy| policy).await;
+    let container = fixture.shell("echo unlimited").await;
     let end = soon("the container is refused", container.finished()).await;
     let Err(TaskError::Failed(DockerError::Invalid(why))) = &end else { panic!("{end:?}") };
     assert!(why.contains("PIDs limit discarded"), "{why}");
-    until("the container is removed", async || stage.daemon.containers().is_empty()).await;
-    stage.end().await;
+    until("the container is removed", async || fixture.daemon.containers().is_empty()).await;
+    fixture.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_more_containers_run_or_are_kept_than_the_policy_says() {
-    let stage = Stage::start_with(|policy| policy.containers_max(2).kept_max(1)).await;
-    let running = [stage.shell(DEAF).await, stage.shell(DEAF).await];
+async fn policy_limits_running_and_kept_containers() {
+    let fixture = Fixture::start_with(|policy| policy.containers_max(2).kept_max(1)).await;
+    let running = [fixture.shell(IGNORES_SIGTERM).await, fixture.shell(IGNORES_SIGTERM).await];
     for container in &running {
-        stage.ready(container).await;
+        fixture.ready(container).await;
     }
-    let third = stage.shell("true").await;
+    let third = fixture.shell("true").await;
     let end = soon("the container is refused", third.finished()).await;
     assert_eq!(end, Err(TaskError::Failed(DockerError::TooMany(2))));
     for container in running {
         container.signal(9).await.unwrap();
         soon("the container exits", container.finished()).await.unwrap();
     }
-    let kept = stage.finish(shell("echo kept").keep()).await;
-    let second = stage.run(shell("true").keep()).await;
+    let kept = fixture.finish(shell("echo kept").keep()).await;
+    let second = fixture.run(shell("true").keep()).await;
     assert_eq!(
         soon("the container is refused", second.finished()).await,
         Err(TaskError::Failed(DockerError::TooManyKept(1)))
     );
-    assert_eq!(stage.daemon.docker(&["logs", kept.kept.as_ref().unwrap()]), "kept\n");
-    phalanx_drivers::docker::remove(&stage.worker(), kept.kept.unwrap()).await.unwrap();
-    stage.end().await;
+    assert_eq!(fixture.daemon.docker(&["logs", kept.kept.as_ref().unwrap()]), "kept\n");
+    phalanx_drivers::docker::remove(&fixture.worker(), kept.kept.unwrap()).await.unwrap();
+    fixture.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn folders_and_volumes_are_mounted_as_the_policy_allows() {
+async fn allowed_directories_and_volumes_are_mounted() {
     use phalanx_drivers::docker::Access;
     let shared = tempfile::tempdir().unwrap();
     std::fs::write(shared.path().join("in"), "from outside").unwrap();
-    let stage = Stage::start_with(|policy| {
-        policy.allow_folder(shared.path(), Access::ReadWrite).allow_volume("data", Access::ReadWrite)
+    let fixture = Fixture::start_with(|policy| {
+        policy.allow_directory(shared.path(), Access::ReadWrite).allow_volume("data", Access::ReadWrite)
     })
     .await;
     let host = || MountSource::Host(shared.path().to_str().unwrap().to_owned());
     let volume = || MountSource::Volume("data".to_owned());
     let writes = shell("cat /host/in; echo from inside > /host/out; echo stays > /data/file");
-    let finished = stage.finish(writes.mount(host(), "/host").mount(volume(), "/data")).await;
+    let finished = fixture.finish(writes.mount(host(), "/host").mount(volume(), "/data")).await;
     assert_eq!((finished.exit_code, &finished.last_lines[..]), (0, &["from outside".to_owned()][..]));
     assert_eq!(std::fs::read_to_string(shared.path().join("out")).unwrap(), "from inside\n");
     let reads =
         shell("cat /data/file; echo x > /data/file || echo refused").mount_read_only(volume(), "/data");
-    let lines = stage.finish(reads).await.last_lines;
+    let lines = fixture.finish(reads).await.last_lines;
     assert!(lines.contains(&"stays".to_owned()) && lines.contains(&"refused".to_owned()), "{lines:?}");
-    stage.end().await;
+    fixture.shutdown().await;
 }

@@ -54,12 +54,12 @@ impl Registry {
 }
 
 fn content(image: &Image) -> Content {
-    let part = |kind: &str, bytes: &[u8]| {
+    let descriptor = |kind: &str, bytes: &[u8]| {
         let digest = format!("sha256:{}", sha256(bytes));
         json!({ "mediaType": kind, "size": bytes.len(), "digest": digest })
     };
-    let config = part("application/vnd.docker.container.image.v1+json", &image.config);
-    let layer = part("application/vnd.docker.image.rootfs.diff.tar", &image.layer);
+    let config = descriptor("application/vnd.docker.container.image.v1+json", &image.config);
+    let layer = descriptor("application/vnd.docker.image.rootfs.diff.tar", &image.layer);
     let manifest = json!({ "schemaVersion": 2, "mediaType": MANIFEST, "config": config, "layers": [layer] });
     let manifest = manifest.to_string().into_bytes();
     let blob = |bytes: &[u8]| format!("/v2/app/blobs/sha256:{}", sha256(bytes));
@@ -76,14 +76,14 @@ fn content(image: &Image) -> Content {
 /// Serves one HTTP request.
 fn serve(stream: &TcpStream, content: &Content) -> std::io::Result<()> {
     let mut lines = BufReader::new(stream).lines();
-    let question = lines.next().transpose()?.unwrap_or_default();
+    let request_line = lines.next().transpose()?.unwrap_or_default();
     for line in lines {
         if line?.is_empty() {
             break;
         }
     }
-    let mut words = question.split(' ');
-    let (method, path) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
+    let mut fields = request_line.split(' ');
+    let (method, path) = (fields.next().unwrap_or_default(), fields.next().unwrap_or_default());
     let mut stream = stream;
     let Some((_, kind, body)) = content.iter().find(|(at, _, _)| at == path) else {
         let (status, body) = if path.starts_with(PRIVATE) {

@@ -3,12 +3,12 @@
 //!
 //! `alone.rs` runs a cluster on these implementations.
 
+mod environment;
 mod network;
 mod spans;
 mod work;
-mod world;
 
+pub use environment::{Clock, FixedResolver, Load, MapStore, OwnerLog, Peers, Random, Threads};
 pub use network::Sockets;
 pub use spans::Spans;
-pub use work::{Double, Doubler, Heard};
-pub use world::{Bits, Census, Clock, Load, Names, Peers, Shelf, Threads};
+pub use work::{Double, Doubler, EventLog};

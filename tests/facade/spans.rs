@@ -8,10 +8,10 @@ use phalanx::seams::{Span, SpanInfo, SpanKind, Tracer};
 
 /// A [`Tracer`] that records the kinds of the spans that have ended.
 #[derive(Clone, Default)]
-pub struct Spans(Arc<Mutex<Seen>>);
+pub struct Spans(Arc<Mutex<State>>);
 
 #[derive(Default)]
-struct Seen {
+struct State {
     begun: u64,
     ended: BTreeSet<SpanKind>,
 }
@@ -26,21 +26,21 @@ impl Spans {
 
 impl Tracer for Spans {
     fn begin(&self, info: &SpanInfo<'_>) -> Option<Box<dyn Span>> {
-        let mut seen = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        seen.begun += 1;
+        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        state.begun += 1;
         let trace_id = info.parent.map_or([1; 16], |parent| parent.trace_id());
-        let trace = TraceParent::new(trace_id, seen.begun.to_be_bytes(), true).ok()?;
-        Some(Box::new(One { trace, kind: info.kind, spans: self.clone() }))
+        let trace = TraceParent::new(trace_id, state.begun.to_be_bytes(), true).ok()?;
+        Some(Box::new(RecordedSpan { trace, kind: info.kind, spans: self.clone() }))
     }
 }
 
-struct One {
+struct RecordedSpan {
     trace: TraceParent,
     kind: SpanKind,
     spans: Spans,
 }
 
-impl Span for One {
+impl Span for RecordedSpan {
     fn trace(&self) -> TraceParent {
         self.trace
     }

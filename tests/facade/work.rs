@@ -44,9 +44,9 @@ impl JobHandler<Double> for Doubler {
 
 /// An event handler that records the events and outputs of [`Double`] tasks.
 #[derive(Clone, Default)]
-pub struct Heard(Arc<Mutex<Vec<u64>>>);
+pub struct EventLog(Arc<Mutex<Vec<u64>>>);
 
-impl Heard {
+impl EventLog {
     /// Returns the recorded events and outputs in the order of their arrival.
     #[must_use]
     pub fn all(&self) -> Vec<u64> {
@@ -58,7 +58,7 @@ impl Heard {
     }
 }
 
-impl EventHandler<Double> for Heard {
+impl EventHandler<Double> for EventLog {
     type State = u64;
 
     async fn event(&self, _: &EventContext, state: &mut u64, event: u64) {

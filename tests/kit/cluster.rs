@@ -11,7 +11,7 @@ use phalanx::{
 
 use crate::ledger::Ledger;
 use crate::logs::Logs;
-use crate::probe::{Probe, Prober};
+use crate::probe::{Probe, ProbeHandler};
 use crate::record::{Record, Recorder};
 use crate::wait::{until, within};
 
@@ -91,7 +91,7 @@ impl Cluster {
             .listen("127.0.0.1:0")
             .discover(StaticPeers::new(self.addresses()))
             .config(self.config.clone())
-            .job::<Probe>(Prober::new(&self.ledger))
+            .job::<Probe>(ProbeHandler::new(&self.ledger))
             .events::<Probe>(Recorder::new(name, &self.record))
     }
 
@@ -102,7 +102,7 @@ impl Cluster {
             .listen("127.0.0.1:0")
             .discover(StaticPeers::new(self.addresses()))
             .config(self.config.clone())
-            .job::<Probe>(Prober::new(&self.ledger))
+            .job::<Probe>(ProbeHandler::new(&self.ledger))
     }
 
     /// Starts an additional control node, without waiting for it to join.
@@ -176,7 +176,7 @@ impl Cluster {
 
     /// Returns the name of a control node that does not own `worker`.
     #[must_use]
-    pub fn bystander(&self, worker: &str) -> String {
+    pub fn non_owner(&self, worker: &str) -> String {
         let owner = self.ring_owner(worker);
         let other = self.controls.keys().find(|name| **name != owner);
         other.expect("the cluster should have two control nodes").clone()
@@ -184,8 +184,8 @@ impl Cluster {
 
     /// Returns the names of a worker's owner and of another control node, for direct and forwarded calls.
     #[must_use]
-    pub fn both_ways(&self, worker: &str) -> [String; 2] {
-        [self.ring_owner(worker), self.bystander(worker)]
+    pub fn owner_and_non_owner(&self, worker: &str) -> [String; 2] {
+        [self.ring_owner(worker), self.non_owner(worker)]
     }
 
     /// Waits until each control node sees exactly this cluster's control nodes as active and alive.
@@ -231,8 +231,9 @@ impl Cluster {
         let Some(control) = self.controls.get(owner.as_str()) else { return false };
         let hosted =
             control.workers().await.into_iter().any(|info| info.worker == worker && info.hosted.is_some());
-        let there = self.workers.get(worker.as_str()).is_none_or(|it| it.owner().as_ref() == Some(owner));
-        hosted && there
+        let worker_agrees =
+            self.workers.get(worker.as_str()).is_none_or(|node| node.owner().as_ref() == Some(owner));
+        hosted && worker_agrees
     }
 
     /// Shuts all nodes down, workers first, and asserts that none violated the protocol.

@@ -7,7 +7,7 @@ use tokio::sync::watch;
 use crate::wait::soon;
 
 #[derive(Debug, Default)]
-struct Books {
+struct State {
     numbers: u64,
     begun: BTreeMap<u64, u32>,
     dropped: BTreeSet<u64>,
@@ -16,7 +16,7 @@ struct Books {
 /// The requests and tasks that workers have started, keyed by a number that the test assigns. Clones share
 /// their state, and all workers of a cluster write to the same ledger.
 #[derive(Debug, Clone, Default)]
-pub struct Ledger(watch::Sender<Books>);
+pub struct Ledger(watch::Sender<State>);
 
 /// A guard for running work. Dropping it before `finish` records the work as dropped.
 #[derive(Debug)]
@@ -28,7 +28,7 @@ pub(crate) struct Unfinished {
 
 impl Ledger {
     pub(crate) fn begin(&self, number: u64) -> Unfinished {
-        self.0.send_modify(|books| *books.begun.entry(number).or_default() += 1);
+        self.0.send_modify(|state| *state.begun.entry(number).or_default() += 1);
         Unfinished { ledger: self.clone(), number, finished: false }
     }
 
@@ -36,9 +36,9 @@ impl Ledger {
     #[must_use]
     pub fn number(&self) -> u64 {
         let mut number = 0;
-        self.0.send_modify(|books| {
-            books.numbers += 1;
-            number = books.numbers;
+        self.0.send_modify(|state| {
+            state.numbers += 1;
+            number = state.numbers;
         });
         number
     }
@@ -58,21 +58,21 @@ impl Ledger {
     /// Returns the numbers of all work that was started more than once.
     #[must_use]
     pub fn begun_twice(&self) -> Vec<u64> {
-        let books = self.0.borrow();
-        books.begun.iter().filter(|(_, times)| **times > 1).map(|(number, _)| *number).collect()
+        let state = self.0.borrow();
+        state.begun.iter().filter(|(_, times)| **times > 1).map(|(number, _)| *number).collect()
     }
 
     /// Waits until the work with this number has started.
     pub async fn wait_begun(&self, number: u64) {
-        let mut books = self.0.subscribe();
-        let begun = books.wait_for(|books| books.begun.contains_key(&number));
+        let mut state = self.0.subscribe();
+        let begun = state.wait_for(|state| state.begun.contains_key(&number));
         let _ = soon(&format!("work {number} starts"), begun).await;
     }
 
     /// Waits until the work with this number has been dropped.
     pub async fn wait_dropped(&self, number: u64) {
-        let mut books = self.0.subscribe();
-        let dropped = books.wait_for(|books| books.dropped.contains(&number));
+        let mut state = self.0.subscribe();
+        let dropped = state.wait_for(|state| state.dropped.contains(&number));
         let _ = soon(&format!("work {number} is dropped"), dropped).await;
     }
 }
@@ -86,8 +86,8 @@ impl Unfinished {
 impl Drop for Unfinished {
     fn drop(&mut self) {
         if !self.finished {
-            self.ledger.0.send_modify(|books| {
-                books.dropped.insert(self.number);
+            self.ledger.0.send_modify(|state| {
+                state.dropped.insert(self.number);
             });
         }
     }

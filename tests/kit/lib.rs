@@ -19,10 +19,13 @@ mod wait;
 pub use cluster::{CLUSTER_NAME, Cluster, OWN_ADDRESS};
 pub use ledger::Ledger;
 pub use logs::Logs;
-pub use probe::{Answer, Ask, Knob, Oops, Probe, Prober, Said, Wanted, Work, content};
+pub use probe::{
+    FetchMode, Probe, ProbeCommand, ProbeError, ProbeEvent, ProbeHandler, ProbeReply, ProbeRequest, Work,
+    content,
+};
 pub use program::program;
-pub use record::{Record, Recorder, Seen, What};
+pub use record::{EntryKind, Record, RecordEntry, Recorder};
 pub use relay::Relay;
 pub use shared::shared;
-pub use story::{Plot, Question, Story, Teller};
-pub use wait::{DEADLINE, first, known_end, soon, until, within};
+pub use story::{Story, StoryHandler, StoryRequest, StoryTask};
+pub use wait::{DEADLINE, first, known_result, soon, until, within};

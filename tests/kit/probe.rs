@@ -25,7 +25,7 @@ pub struct Probe;
 /// A request to a [`Probe`] worker. The first number of `Echo`, `Hang` and `Block` identifies the request in
 /// the [`Ledger`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Ask {
+pub enum ProbeRequest {
     /// Responds with the given text.
     Echo(u64, String),
     /// Fails with the given text.
@@ -40,7 +40,7 @@ pub enum Ask {
 
 /// The response to a [`ProbeRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Answer {
+pub struct ProbeReply {
     /// The worker that responded.
     pub worker: NodeId,
     /// The echoed text.
@@ -72,9 +72,9 @@ pub enum Work {
 /// How a [`Work::Listen`] task serves a fetch. Each variant first sends the given number of bytes of
 /// [`content`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Wanted {
+pub enum FetchMode {
     /// Completes the transfer after sending the bytes.
-    Whole(u64),
+    Complete(u64),
     /// Fails the transfer after sending the bytes.
     Failing(u64),
     /// Drops the transfer after sending the bytes.
@@ -83,12 +83,12 @@ pub enum Wanted {
     Stuck(u64),
 }
 
-impl Wanted {
+impl FetchMode {
     /// Encodes this mode as the note of a fetch.
     #[must_use]
     pub fn note(&self) -> Bytes {
         let (tag, length) = match self {
-            Self::Whole(length) => (0, length),
+            Self::Complete(length) => (0, length),
             Self::Failing(length) => (1, length),
             Self::Dropped(length) => (2, length),
             Self::Stuck(length) => (3, length),
@@ -96,11 +96,11 @@ impl Wanted {
         [&[tag][..], &length.to_le_bytes()].concat().into()
     }
 
-    fn of(note: &[u8]) -> Option<Self> {
+    fn from_note(note: &[u8]) -> Option<Self> {
         let (tag, length) = note.split_first()?;
         let length = u64::from_le_bytes(length.try_into().ok()?);
         Some(match tag {
-            0 => Self::Whole(length),
+            0 => Self::Complete(length),
             1 => Self::Failing(length),
             2 => Self::Dropped(length),
             3 => Self::Stuck(length),
@@ -123,13 +123,13 @@ pub fn content(from: u64, length: usize) -> Vec<u8> {
 
 /// A command for a running [`Probe`] task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Knob {
+pub enum ProbeCommand {
     /// Records a number, and replies with the count of recorded numbers.
     Note(u64),
     /// Emits the next numbers, up to the given one.
-    Say(u64),
+    Emit(u64),
     /// Replies with the number of bytes that the task has sent in fetches so far.
-    Given,
+    BytesSent,
     /// Fails the command with the given text.
     Refuse(String),
     /// Ends the task successfully, with the recorded numbers as its output.
@@ -138,7 +138,7 @@ pub enum Knob {
 
 /// An event that a [`Probe`] task emits.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Said {
+pub enum ProbeEvent {
     /// The next number of a sequence that starts at 1.
     Number(u64),
     /// A transfer completed. The fields hold the byte count and hash on the task's side.
@@ -151,12 +151,12 @@ pub enum Said {
     /// A transfer failed, with the reason.
     Broken(String),
     /// The worker's status changed to this value.
-    Is(NodeStatus),
+    Status(NodeStatus),
 }
 
 /// The error type of [`Probe`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Oops(
+pub struct ProbeError(
     /// The error message.
     pub String,
 );
@@ -164,23 +164,23 @@ pub struct Oops(
 impl JobClass for Probe {
     const NAME: &'static str = "probe";
     const VERSION: u32 = 1;
-    type Request = Ask;
-    type Reply = Answer;
+    type Request = ProbeRequest;
+    type Reply = ProbeReply;
     type Task = Work;
     type Output = String;
-    type Command = Knob;
+    type Command = ProbeCommand;
     type CommandReply = u64;
-    type Event = Said;
-    type Error = Oops;
+    type Event = ProbeEvent;
+    type Error = ProbeError;
 }
 
 /// The worker's handler for [`Probe`].
 #[derive(Debug, Clone, Default)]
-pub struct Prober {
+pub struct ProbeHandler {
     ledger: Ledger,
 }
 
-impl Prober {
+impl ProbeHandler {
     /// Creates a handler that records its work in `ledger`.
     #[must_use]
     pub fn new(ledger: &Ledger) -> Self {
@@ -188,21 +188,21 @@ impl Prober {
     }
 }
 
-impl JobHandler<Probe> for Prober {
-    async fn request(&self, cx: RequestContext, ask: Ask) -> Result<Answer, Oops> {
-        let answer = |text: String| Ok(Answer { worker: cx.worker().clone(), text });
-        match ask {
-            Ask::Echo(number, text) => {
+impl JobHandler<Probe> for ProbeHandler {
+    async fn request(&self, cx: RequestContext, request: ProbeRequest) -> Result<ProbeReply, ProbeError> {
+        let answer = |text: String| Ok(ProbeReply { worker: cx.worker().clone(), text });
+        match request {
+            ProbeRequest::Echo(number, text) => {
                 self.ledger.begin(number).finish();
                 answer(text)
             }
-            Ask::Fail(text) => Err(Oops(text)),
-            Ask::Panic(text) => panic!("{text}"),
-            Ask::Hang(number) => {
+            ProbeRequest::Fail(text) => Err(ProbeError(text)),
+            ProbeRequest::Panic(text) => panic!("{text}"),
+            ProbeRequest::Hang(number) => {
                 let _unfinished = self.ledger.begin(number);
                 pending().await
             }
-            Ask::Block(number, milliseconds) => {
+            ProbeRequest::Block(number, milliseconds) => {
                 let unfinished = self.ledger.begin(number);
                 std::thread::sleep(Duration::from_millis(milliseconds));
                 unfinished.finish();
@@ -211,11 +211,11 @@ impl JobHandler<Probe> for Prober {
         }
     }
 
-    async fn task(&self, cx: TaskContext<Probe>, work: Work) -> Result<String, Oops> {
-        let mut task = Running { cx: &cx, said: 0, noted: Vec::new(), given: Arc::default() };
+    async fn task(&self, cx: TaskContext<Probe>, work: Work) -> Result<String, ProbeError> {
+        let mut task = Running { cx: &cx, emitted: 0, noted: Vec::new(), sent: Arc::default() };
         match work {
             Work::Count(last) => {
-                task.say(last).await?;
+                task.emit_up_to(last).await?;
                 Ok(format!("counted to {last}"))
             }
             Work::Tick(milliseconds) => task.run(Some(Duration::from_millis(milliseconds))).await,
@@ -226,43 +226,43 @@ impl JobHandler<Probe> for Prober {
                 pending().await
             }
             Work::Reject => {
-                let mut transfer = cx.transfer().await.ok_or_else(stops)?;
+                let mut transfer = cx.transfer().await.ok_or_else(shutdown_error)?;
                 transfer.next().await;
                 drop(transfer);
                 task.run(None).await
             }
-            Work::Fail(text) => Err(Oops(text)),
+            Work::Fail(text) => Err(ProbeError(text)),
             Work::Panic(text) => panic!("{text}"),
         }
     }
 }
 
-fn stops() -> Oops {
-    Oops("the worker stops".to_owned())
+fn shutdown_error() -> ProbeError {
+    ProbeError("the worker stops".to_owned())
 }
 
 struct Running<'a> {
     cx: &'a TaskContext<Probe>,
-    said: u64,
+    emitted: u64,
     noted: Vec<u64>,
-    given: Arc<AtomicU64>,
+    sent: Arc<AtomicU64>,
 }
 
 impl Running<'_> {
     /// Emits the next numbers, up to `last`.
-    async fn say(&mut self, last: u64) -> Result<(), Oops> {
-        while self.said < last {
-            self.said += 1;
-            self.emit(Said::Number(self.said)).await?;
+    async fn emit_up_to(&mut self, last: u64) -> Result<(), ProbeError> {
+        while self.emitted < last {
+            self.emitted += 1;
+            self.emit(ProbeEvent::Number(self.emitted)).await?;
         }
         Ok(())
     }
 
-    async fn emit(&self, said: Said) -> Result<(), Oops> {
-        self.cx.emit(said).await.map_err(|error| Oops(error.to_string()))
+    async fn emit(&self, event: ProbeEvent) -> Result<(), ProbeError> {
+        self.cx.emit(event).await.map_err(|error| ProbeError(error.to_string()))
     }
 
-    async fn run(mut self, tick: Option<Duration>) -> Result<String, Oops> {
+    async fn run(mut self, tick: Option<Duration>) -> Result<String, ProbeError> {
         let mut transfers = FuturesUnordered::new();
         loop {
             let next_tick = async {
@@ -273,36 +273,36 @@ impl Running<'_> {
             };
             tokio::select! {
                 biased;
-                signal = self.cx.recv() => match signal.ok_or_else(stops)? {
-                    Signal::Command(Knob::Note(number), reply) => {
+                signal = self.cx.recv() => match signal.ok_or_else(shutdown_error)? {
+                    Signal::Command(ProbeCommand::Note(number), reply) => {
                         self.noted.push(number);
                         reply.send(Ok(self.noted.len() as u64)).await;
                     }
-                    Signal::Command(Knob::Say(last), reply) => {
-                        self.say(last).await?;
+                    Signal::Command(ProbeCommand::Emit(last), reply) => {
+                        self.emit_up_to(last).await?;
                         reply.send(Ok(last)).await;
                     }
-                    Signal::Command(Knob::Given, reply) => reply.send(Ok(self.given.load(Relaxed))).await,
-                    Signal::Command(Knob::Refuse(text), reply) => reply.send(Err(Oops(text))).await,
-                    Signal::Command(Knob::Finish, reply) => {
-                        reply.send(Ok(self.said)).await;
+                    Signal::Command(ProbeCommand::BytesSent, reply) => reply.send(Ok(self.sent.load(Relaxed))).await,
+                    Signal::Command(ProbeCommand::Refuse(text), reply) => reply.send(Err(ProbeError(text))).await,
+                    Signal::Command(ProbeCommand::Finish, reply) => {
+                        reply.send(Ok(self.emitted)).await;
                         return Ok(self.output());
                     }
-                    Signal::Stop { .. } => return Err(Oops(format!("stopped after {}", self.output()))),
+                    Signal::Stop { .. } => return Err(ProbeError(format!("stopped after {}", self.output()))),
                     Signal::Status(_) => {}
                 },
-                Some(said) = transfers.next() => self.emit(said).await?,
-                transfer = self.cx.transfer() => transfers.push(take(transfer.ok_or_else(stops)?).boxed()),
-                transfer = self.cx.outgoing() => transfers.push(give(transfer.ok_or_else(stops)?, self.given.clone()).boxed()),
-                () = next_tick => self.say(self.said + 1).await?,
+                Some(event) = transfers.next() => self.emit(event).await?,
+                transfer = self.cx.transfer() => transfers.push(receive(transfer.ok_or_else(shutdown_error)?).boxed()),
+                transfer = self.cx.outgoing() => transfers.push(serve_fetch(transfer.ok_or_else(shutdown_error)?, self.sent.clone()).boxed()),
+                () = next_tick => self.emit_up_to(self.emitted + 1).await?,
             }
         }
     }
 
-    async fn watch(self) -> Result<String, Oops> {
+    async fn watch(self) -> Result<String, ProbeError> {
         loop {
-            match self.cx.recv().await.ok_or_else(stops)? {
-                Signal::Status(status) => self.emit(Said::Is(status)).await?,
+            match self.cx.recv().await.ok_or_else(shutdown_error)? {
+                Signal::Status(status) => self.emit(ProbeEvent::Status(status)).await?,
                 Signal::Stop { .. } => return Ok("told to stop".to_owned()),
                 Signal::Command(_, reply) => reply.send(Ok(0)).await,
             }
@@ -316,60 +316,63 @@ impl Running<'_> {
 }
 
 /// Receives a transfer to its end, and returns the event that reports the outcome.
-async fn take(mut transfer: Transfer) -> Said {
+async fn receive(mut transfer: Transfer) -> ProbeEvent {
     let mut hasher = blake3::Hasher::new();
     while let Some(chunk) = transfer.next().await {
         match chunk {
             Ok(bytes) => hasher.update(&bytes),
-            Err(error) => return Said::Broken(error.to_string()),
+            Err(error) => return ProbeEvent::Broken(error.to_string()),
         };
     }
-    Said::Received { bytes: hasher.count(), blake3: *hasher.finalize().as_bytes() }
+    ProbeEvent::Received { bytes: hasher.count(), blake3: *hasher.finalize().as_bytes() }
 }
 
 /// The number of bytes per send. It is deliberately not a multiple of the chunk size.
 const PIECE_BYTES: u64 = 300_000;
 
 /// Serves a fetch as its note specifies, and returns the event that reports the outcome.
-async fn give(mut transfer: OutgoingTransfer, given: Arc<AtomicU64>) -> Said {
-    let wanted = Wanted::of(transfer.note());
+async fn serve_fetch(mut transfer: OutgoingTransfer, sent: Arc<AtomicU64>) -> ProbeEvent {
+    let mode = FetchMode::from_note(transfer.note());
     let Some(
-        Wanted::Whole(length) | Wanted::Failing(length) | Wanted::Dropped(length) | Wanted::Stuck(length),
-    ) = wanted
+        FetchMode::Complete(length)
+        | FetchMode::Failing(length)
+        | FetchMode::Dropped(length)
+        | FetchMode::Stuck(length),
+    ) = mode
     else {
         transfer.fail("unknown fetch note").await;
-        return Said::Broken("invalid fetch note".to_owned());
+        return ProbeEvent::Broken("invalid fetch note".to_owned());
     };
     let mut from = 0;
     while from < length {
         let piece = PIECE_BYTES.min(length - from);
         let bytes = content(from, usize::try_from(piece).unwrap_or(0));
         if let Err(error) = transfer.send(bytes.into()).await {
-            return Said::Broken(error.to_string());
+            return ProbeEvent::Broken(error.to_string());
         }
         from += piece;
-        given.fetch_add(piece, Relaxed);
+        sent.fetch_add(piece, Relaxed);
     }
-    match wanted {
-        Some(Wanted::Failing(_)) => transfer.fail("the disk is gone").await,
-        Some(Wanted::Stuck(_)) => return stuck(transfer).await,
-        Some(Wanted::Whole(_)) => {
+    match mode {
+        Some(FetchMode::Failing(_)) => transfer.fail("the disk is gone").await,
+        Some(FetchMode::Stuck(_)) => return stuck(transfer).await,
+        Some(FetchMode::Complete(_)) => {
             return match transfer.finish().await {
-                Ok(receipt) => Said::Received { bytes: receipt.bytes, blake3: receipt.blake3 },
-                Err(error) => Said::Broken(error.to_string()),
+                Ok(receipt) => ProbeEvent::Received { bytes: receipt.bytes, blake3: receipt.blake3 },
+                Err(error) => ProbeEvent::Broken(error.to_string()),
             };
         }
-        Some(Wanted::Dropped(_)) | None => drop(transfer),
+        Some(FetchMode::Dropped(_)) | None => drop(transfer),
     }
-    Said::Broken(TransferError::Abandoned.to_string())
+    ProbeEvent::Broken(TransferError::Abandoned.to_string())
 }
 
 /// Sends a byte every 20 ms until the receiver goes away.
-async fn stuck(mut transfer: OutgoingTransfer) -> Said {
+async fn stuck(mut transfer: OutgoingTransfer) -> ProbeEvent {
     loop {
         tokio::time::sleep(Duration::from_millis(20)).await;
         if let Err(error) = transfer.send(Bytes::from_static(b".")).await {
-            return Said::Broken(error.to_string());
+            return ProbeEvent::Broken(error.to_string());
         }
     }
 }

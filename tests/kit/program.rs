@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 /// The environment variable that selects another binary to test, such as an installed one.
-const CHOSEN: &str = "PHALANX_TEST_PROGRAM";
+const OVERRIDE_VARIABLE: &str = "PHALANX_TEST_PROGRAM";
 
 /// Returns the path of the `phalanx` binary: `PHALANX_TEST_PROGRAM` if it is set, or else the binary in
 /// cargo's target directory.
@@ -16,12 +16,12 @@ const CHOSEN: &str = "PHALANX_TEST_PROGRAM";
 /// misleading.
 #[must_use]
 pub fn program() -> PathBuf {
-    if let Some(chosen) = std::env::var_os(CHOSEN) {
+    if let Some(chosen) = std::env::var_os(OVERRIDE_VARIABLE) {
         return chosen.into();
     }
     let test = std::env::current_exe().expect("the test executable's path should be available");
-    let folder = test.parent().and_then(Path::parent).expect("tests should be in target/PROFILE/deps");
-    let program = folder.join("phalanx");
+    let directory = test.parent().and_then(Path::parent).expect("tests should be in target/PROFILE/deps");
+    let program = directory.join("phalanx");
     let advice = "build it first with `cargo build -p phalanx-cli`, or use `cargo xtask test`";
     let Some(built) = modified(&program) else { panic!("{} is missing; {advice}", program.display()) };
     let changed = sources(&program.with_extension("d"))

@@ -5,23 +5,23 @@ use std::ops::RangeInclusive;
 use phalanx::{EventContext, EventHandler, Generation, NodeId, TaskError, TaskId};
 use tokio::sync::watch;
 
-use crate::probe::{Oops, Probe, Said};
+use crate::probe::{Probe, ProbeError, ProbeEvent};
 use crate::wait::soon;
 
 /// The event handler call that a [`RecordEntry`] describes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum What {
+pub enum EntryKind {
     /// An event that the task emitted.
-    Event(Said),
+    Event(ProbeEvent),
     /// A range of events that were lost.
     Gap(RangeInclusive<u64>),
     /// The task's result.
-    Ended(Result<String, TaskError<Oops>>),
+    Ended(Result<String, TaskError<ProbeError>>),
 }
 
 /// One call of a control node's event handler.
 #[derive(Debug, Clone)]
-pub struct Seen {
+pub struct RecordEntry {
     /// The name of the control node that handled the entry.
     pub control: String,
     /// The worker that runs the task.
@@ -35,37 +35,42 @@ pub struct Seen {
     /// The number of earlier entries of this task, according to the handler's state.
     pub before: u64,
     /// The event, gap or result that was handled.
-    pub what: What,
+    pub what: EntryKind,
 }
 
 /// All entries that the control nodes of one cluster have handled. Clones share their state.
 #[derive(Debug, Clone, Default)]
-pub struct Record(watch::Sender<Vec<Seen>>);
+pub struct Record(watch::Sender<Vec<RecordEntry>>);
 
 impl Record {
     /// Returns all entries of a task.
     #[must_use]
-    pub fn of(&self, task: &TaskId) -> Vec<Seen> {
-        self.0.borrow().iter().filter(|seen| seen.task == *task).cloned().collect()
+    pub fn of(&self, task: &TaskId) -> Vec<RecordEntry> {
+        self.0.borrow().iter().filter(|entry| entry.task == *task).cloned().collect()
     }
 
     /// Returns a task's events, without gaps or its result.
     #[must_use]
-    pub fn events(&self, task: &TaskId) -> Vec<Said> {
-        let event = |seen: Seen| match seen.what {
-            What::Event(said) => Some(said),
-            What::Gap(_) | What::Ended(_) => None,
+    pub fn events(&self, task: &TaskId) -> Vec<ProbeEvent> {
+        let event = |entry: RecordEntry| match entry.what {
+            EntryKind::Event(payload) => Some(payload),
+            EntryKind::Gap(_) | EntryKind::Ended(_) => None,
         };
         self.of(task).into_iter().filter_map(event).collect()
     }
 
     /// Waits until a task's entries satisfy `holds`, and returns them.
-    pub async fn wait_for(&self, what: &str, task: &TaskId, holds: impl Fn(&[Seen]) -> bool) -> Vec<Seen> {
+    pub async fn wait_for(
+        &self,
+        what: &str,
+        task: &TaskId,
+        holds: impl Fn(&[RecordEntry]) -> bool,
+    ) -> Vec<RecordEntry> {
         let mut changes = self.0.subscribe();
         let waiting = async {
             loop {
-                let entries: Vec<Seen> =
-                    changes.borrow_and_update().iter().filter(|seen| seen.task == *task).cloned().collect();
+                let entries: Vec<RecordEntry> =
+                    changes.borrow_and_update().iter().filter(|entry| entry.task == *task).cloned().collect();
                 // `changed` cannot fail while `self` holds the sender.
                 if holds(&entries) || changes.changed().await.is_err() {
                     return entries;
@@ -76,14 +81,14 @@ impl Record {
     }
 
     /// Waits until a task has at least `count` entries, and returns them.
-    pub async fn wait_events(&self, task: &TaskId, count: usize) -> Vec<Seen> {
-        self.wait_for(&format!("{count} events of {task}"), task, |seen| seen.len() >= count).await
+    pub async fn wait_events(&self, task: &TaskId, count: usize) -> Vec<RecordEntry> {
+        self.wait_for(&format!("{count} events of {task}"), task, |entry| entry.len() >= count).await
     }
 
     /// Waits until a task has ended, and returns its entries.
-    pub async fn wait_ended(&self, task: &TaskId) -> Vec<Seen> {
-        let is_end = |seen: &Seen| matches!(seen.what, What::Ended(_));
-        self.wait_for(&format!("the end of {task}"), task, |seen| seen.iter().any(is_end)).await
+    pub async fn wait_ended(&self, task: &TaskId) -> Vec<RecordEntry> {
+        let is_end = |entry: &RecordEntry| matches!(entry.what, EntryKind::Ended(_));
+        self.wait_for(&format!("the end of {task}"), task, |entry| entry.iter().any(is_end)).await
     }
 }
 
@@ -101,8 +106,8 @@ impl Recorder {
         Self { control: control.to_owned(), record: record.clone() }
     }
 
-    fn write(&self, cx: &EventContext, before: &mut u64, what: What) {
-        let seen = Seen {
+    fn write(&self, cx: &EventContext, before: &mut u64, what: EntryKind) {
+        let entry = RecordEntry {
             control: self.control.clone(),
             worker: cx.worker.clone(),
             generation: cx.generation,
@@ -112,22 +117,22 @@ impl Recorder {
             what,
         };
         *before += 1;
-        self.record.0.send_modify(|entries| entries.push(seen));
+        self.record.0.send_modify(|entries| entries.push(entry));
     }
 }
 
 impl EventHandler<Probe> for Recorder {
     type State = u64;
 
-    async fn event(&self, cx: &EventContext, before: &mut u64, said: Said) {
-        self.write(cx, before, What::Event(said));
+    async fn event(&self, cx: &EventContext, before: &mut u64, event: ProbeEvent) {
+        self.write(cx, before, EntryKind::Event(event));
     }
 
     async fn gap(&self, cx: &EventContext, before: &mut u64, missing: RangeInclusive<u64>) {
-        self.write(cx, before, What::Gap(missing));
+        self.write(cx, before, EntryKind::Gap(missing));
     }
 
-    async fn ended(&self, cx: &EventContext, before: &mut u64, end: Result<String, TaskError<Oops>>) {
-        self.write(cx, before, What::Ended(end));
+    async fn ended(&self, cx: &EventContext, before: &mut u64, end: Result<String, TaskError<ProbeError>>) {
+        self.write(cx, before, EntryKind::Ended(end));
     }
 }

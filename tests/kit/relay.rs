@@ -20,7 +20,7 @@ struct State {
     cut: BTreeSet<SocketAddr>,
     /// The delay before each datagram from the node. Delays add up, because datagrams are forwarded one at a
     /// time.
-    pause: Duration,
+    delay: Duration,
 }
 
 /// A relay through which all peers reach one node. Its address stays the same when the node restarts.
@@ -28,7 +28,7 @@ pub struct Relay {
     /// The address at which peers reach the node.
     pub address: SocketAddr,
     state: Arc<Mutex<State>>,
-    passing: JoinHandle<()>,
+    forwarder: JoinHandle<()>,
 }
 
 impl Relay {
@@ -36,8 +36,8 @@ impl Relay {
     pub async fn start() -> Self {
         let socket = Arc::new(UdpSocket::bind("127.0.0.1:0").await.unwrap());
         let state = Arc::new(Mutex::new(State::default()));
-        let passing = tokio::spawn(pass(socket.clone(), state.clone()));
-        Self { address: socket.local_addr().unwrap(), state, passing }
+        let forwarder = tokio::spawn(forward(socket.clone(), state.clone()));
+        Self { address: socket.local_addr().unwrap(), state, forwarder }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -45,7 +45,7 @@ impl Relay {
     }
 
     /// Sets the node's address, to which datagrams are forwarded.
-    pub fn lead_to(&self, target: SocketAddr) {
+    pub fn set_target(&self, target: SocketAddr) {
         self.state().target = Some(target);
     }
 
@@ -55,25 +55,25 @@ impl Relay {
     }
 
     /// Forwards the node's datagrams one at a time, each after `delay`.
-    pub fn slow_down(&self, pause: Duration) {
-        self.state().pause = pause;
+    pub fn slow_down(&self, delay: Duration) {
+        self.state().delay = delay;
     }
 
     /// Undoes all cuts.
-    pub fn mend(&self) {
+    pub fn heal(&self) {
         self.state().cut.clear();
     }
 }
 
 impl Drop for Relay {
     fn drop(&mut self) {
-        self.passing.abort();
+        self.forwarder.abort();
     }
 }
 
 /// Forwards datagrams to the node. Each peer gets its own outgoing socket, as behind a NAT.
-async fn pass(socket: Arc<UdpSocket>, state: Arc<Mutex<State>>) {
-    let mut onward: BTreeMap<(SocketAddr, SocketAddr), (Arc<UdpSocket>, Back)> = BTreeMap::new();
+async fn forward(socket: Arc<UdpSocket>, state: Arc<Mutex<State>>) {
+    let mut onward: BTreeMap<(SocketAddr, SocketAddr), (Arc<UdpSocket>, ReplyTask)> = BTreeMap::new();
     let mut datagram = vec![0; DATAGRAM_BYTES_MAX];
     loop {
         // An ICMP error from a peer that has gone must not affect the others.
@@ -89,23 +89,28 @@ async fn pass(socket: Arc<UdpSocket>, state: Arc<Mutex<State>>) {
                 let out = UdpSocket::bind("127.0.0.1:0").await.unwrap();
                 out.connect(target).await.unwrap();
                 let out = Arc::new(out);
-                let back = back(out.clone(), socket.clone(), from, state.clone());
-                entry.insert((out, Back(tokio::spawn(back))))
+                let back = forward_replies(out.clone(), socket.clone(), from, state.clone());
+                entry.insert((out, ReplyTask(tokio::spawn(back))))
             }
         };
         let _ = entry.0.send(&datagram[..bytes]).await;
     }
 }
 
-struct Back(JoinHandle<()>);
+struct ReplyTask(JoinHandle<()>);
 
-impl Drop for Back {
+impl Drop for ReplyTask {
     fn drop(&mut self) {
         self.0.abort();
     }
 }
 
-async fn back(from: Arc<UdpSocket>, to: Arc<UdpSocket>, address: SocketAddr, state: Arc<Mutex<State>>) {
+async fn forward_replies(
+    from: Arc<UdpSocket>,
+    to: Arc<UdpSocket>,
+    address: SocketAddr,
+    state: Arc<Mutex<State>>,
+) {
     let mut datagram = vec![0; DATAGRAM_BYTES_MAX];
     loop {
         let Ok(bytes) = from.recv(&mut datagram).await else {
@@ -113,9 +118,9 @@ async fn back(from: Arc<UdpSocket>, to: Arc<UdpSocket>, address: SocketAddr, sta
             tokio::task::yield_now().await;
             continue;
         };
-        let pause = state.lock().unwrap().pause;
-        if !pause.is_zero() {
-            sleep(pause).await;
+        let delay = state.lock().unwrap().delay;
+        if !delay.is_zero() {
+            sleep(delay).await;
         }
         if !state.lock().unwrap().cut.contains(&address) {
             let _ = to.send_to(&datagram[..bytes], address).await;

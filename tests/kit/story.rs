@@ -13,7 +13,7 @@ pub struct Story;
 
 /// A request to a [`Story`] worker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Question {
+pub enum StoryRequest {
     /// Responds with the sum of two numbers.
     Add(u64, u64),
     /// Records that the request with the first number has started, and responds after the second number of
@@ -31,7 +31,7 @@ pub enum Question {
 
 /// The behavior of a [`Story`] task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Plot {
+pub enum StoryTask {
     /// Sums the numbers in its commands until it gets a zero or a stop signal. Emits each change of the
     /// worker's status.
     Listen,
@@ -42,9 +42,9 @@ pub enum Plot {
 impl JobClass for Story {
     const NAME: &'static str = "story";
     const VERSION: u32 = 1;
-    type Request = Question;
+    type Request = StoryRequest;
     type Reply = u64;
-    type Task = Plot;
+    type Task = StoryTask;
     type Output = u64;
     type Command = u64;
     /// The sum so far, and the last worker status that the task has received.
@@ -55,11 +55,11 @@ impl JobClass for Story {
 
 /// The worker's handler for [`Story`].
 #[derive(Debug, Default)]
-pub struct Teller {
+pub struct StoryHandler {
     begun: Mutex<BTreeMap<u64, u64>>,
 }
 
-impl Teller {
+impl StoryHandler {
     fn begun(&self, number: u64, more: u64) -> u64 {
         let mut begun = self.begun.lock().unwrap_or_else(PoisonError::into_inner);
         let count = begun.entry(number).or_default();
@@ -68,42 +68,42 @@ impl Teller {
     }
 }
 
-impl JobHandler<Story> for Teller {
-    async fn request(&self, _: RequestContext, question: Question) -> Result<u64, String> {
-        match question {
-            Question::Add(a, b) => a.checked_add(b).ok_or_else(|| "the sum is too large".to_owned()),
-            Question::Later(number, milliseconds) => {
+impl JobHandler<Story> for StoryHandler {
+    async fn request(&self, _: RequestContext, request: StoryRequest) -> Result<u64, String> {
+        match request {
+            StoryRequest::Add(a, b) => a.checked_add(b).ok_or_else(|| "the sum is too large".to_owned()),
+            StoryRequest::Later(number, milliseconds) => {
                 self.begun(number, 1);
                 tokio::time::sleep(Duration::from_millis(milliseconds)).await;
                 Ok(number)
             }
-            Question::Begun(number) => Ok(self.begun(number, 0)),
-            Question::Fail(text) => Err(text),
-            Question::Panic(text) => panic!("{text}"),
-            Question::Block(milliseconds) => {
+            StoryRequest::Begun(number) => Ok(self.begun(number, 0)),
+            StoryRequest::Fail(text) => Err(text),
+            StoryRequest::Panic(text) => panic!("{text}"),
+            StoryRequest::Block(milliseconds) => {
                 std::thread::sleep(Duration::from_millis(milliseconds));
                 Ok(milliseconds)
             }
         }
     }
 
-    async fn task(&self, cx: TaskContext<Story>, plot: Plot) -> Result<u64, String> {
-        if let Plot::Panic(text) = plot {
+    async fn task(&self, cx: TaskContext<Story>, task: StoryTask) -> Result<u64, String> {
+        if let StoryTask::Panic(text) = task {
             panic!("{text}");
         }
-        let (mut sum, mut heard) = (0, None);
+        let (mut sum, mut last_status) = (0, None);
         while let Some(signal) = cx.recv().await {
             match signal {
                 Signal::Command(0, reply) => {
-                    reply.send(Ok((sum, heard))).await;
+                    reply.send(Ok((sum, last_status))).await;
                     return Ok(sum);
                 }
                 Signal::Command(number, reply) => {
                     sum += number;
-                    reply.send(Ok((sum, heard))).await;
+                    reply.send(Ok((sum, last_status))).await;
                 }
                 Signal::Status(status) => {
-                    heard = Some(status);
+                    last_status = Some(status);
                     cx.emit(status).await.map_err(|error| error.to_string())?;
                 }
                 Signal::Stop { .. } => return Err(format!("stopped at {sum}")),

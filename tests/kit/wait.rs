@@ -12,7 +12,7 @@ use crate::logs::Logs;
 pub const DEADLINE: Duration = Duration::from_secs(40);
 
 /// How often to poll a condition.
-const LOOK_INTERVAL: Duration = Duration::from_millis(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(15);
 
 /// The number of recent log lines shown on a timeout.
 const LINES_SHOWN: usize = 30;
@@ -49,12 +49,12 @@ pub async fn within<T>(deadline: Duration, what: &str, work: impl Future<Output 
 /// # Panics
 /// Panics if the condition does not hold within [`DEADLINE`].
 pub async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let looking = async {
+    let polling = async {
         while !holds().await {
-            sleep(LOOK_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
     };
-    soon(what, looking).await;
+    soon(what, polling).await;
 }
 
 /// Repeats `attempt` until it returns `Some`, and returns the value.
@@ -76,9 +76,9 @@ pub async fn first<T>(what: &str, mut attempt: impl AsyncFnMut() -> Option<T>) -
 ///
 /// # Panics
 /// Panics if the result is still unknown after [`DEADLINE`].
-pub async fn known_end<T, E>(
+pub async fn known_result<T, E>(
     what: &str,
-    mut ask: impl AsyncFnMut() -> Result<T, TaskError<E>>,
+    mut query: impl AsyncFnMut() -> Result<T, TaskError<E>>,
 ) -> Result<T, TaskError<E>> {
-    first(what, async || Some(ask().await).filter(|end| !matches!(end, Err(TaskError::Unknown(_))))).await
+    first(what, async || Some(query().await).filter(|end| !matches!(end, Err(TaskError::Unknown(_))))).await
 }

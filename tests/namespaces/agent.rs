@@ -8,11 +8,11 @@ use std::process::{Child, Command, Stdio};
 
 use serde::de::DeserializeOwned;
 
+use crate::cli_output::{Event, Listing, Status};
 use crate::net::Host;
-use crate::seen::{Event, Listing, Status};
 
 /// The timeout of one CLI command, in seconds.
-const ANSWER_SECONDS: &str = "15";
+const CLI_TIMEOUT_SECONDS: &str = "15";
 
 /// The number of recent log lines shown on a failure.
 const LINES_SHOWN: usize = 12;
@@ -36,48 +36,48 @@ pub(crate) struct Agent {
 }
 
 /// The settings that all nodes of a cluster share.
-pub(crate) struct Setting {
+pub(crate) struct Settings {
     pub(crate) program: PathBuf,
-    pub(crate) folder: PathBuf,
+    pub(crate) directory: PathBuf,
     /// The comma-separated addresses of the control nodes, including those that have not started yet.
     pub(crate) peers: String,
     pub(crate) expected_controls: usize,
     /// The only transport that nodes may use, or `None` to allow any.
     pub(crate) transport: Option<String>,
     /// Whether nodes listen on all interfaces and must detect their advertised address.
-    pub(crate) find_themselves: bool,
+    pub(crate) detect_address: bool,
 }
 
-impl Setting {
+impl Settings {
     /// Creates default settings and generates the cluster's secret in `directory`.
-    pub(crate) fn new(program: PathBuf, folder: &Path) -> Self {
+    pub(crate) fn new(program: PathBuf, directory: &Path) -> Self {
         let secret = Command::new(&program).args(["secret", "generate"]).output().unwrap();
         assert!(secret.status.success(), "{}", String::from_utf8_lossy(&secret.stderr));
-        let path = folder.join("secret");
+        let path = directory.join("secret");
         fs::write(&path, secret.stdout).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
         Self {
             program,
-            folder: folder.to_owned(),
+            directory: directory.to_owned(),
             peers: String::new(),
             expected_controls: 1,
             transport: None,
-            find_themselves: false,
+            detect_address: false,
         }
     }
 }
 
 impl Agent {
     /// Starts a node on a host.
-    pub(crate) fn start(setting: &Setting, name: &str, role: Role, host: Host) -> Self {
-        let path = |end: &str| setting.folder.join(format!("{name}{end}"));
-        let listen = if setting.find_themselves { Ipv4Addr::UNSPECIFIED } else { host.ip };
+    pub(crate) fn start(settings: &Settings, name: &str, role: Role, host: Host) -> Self {
+        let path = |end: &str| settings.directory.join(format!("{name}{end}"));
+        let listen = if settings.detect_address { Ipv4Addr::UNSPECIFIED } else { host.ip };
         let mut lines = vec![
             "cluster = \"namespaces\"".to_owned(),
             format!("node = \"{name}\""),
             format!("listen = \"{listen}:7000\""),
-            format!("discover = [\"phalanx://{}\"]", setting.peers),
-            format!("secret-file = {:?}", setting.folder.join("secret")),
+            format!("discover = [\"phalanx://{}\"]", settings.peers),
+            format!("secret-file = {:?}", settings.directory.join("secret")),
             format!("data-dir = {:?}", path("")),
             format!("socket = {:?}", path(".sock")),
             "preset = \"lan\"".to_owned(),
@@ -85,12 +85,12 @@ impl Agent {
         match role {
             Role::Control => lines.extend([
                 "role = \"control\"".to_owned(),
-                format!("expected-controls = {}", setting.expected_controls),
+                format!("expected-controls = {}", settings.expected_controls),
                 "form-deadline = \"10m\"".to_owned(),
             ]),
             Role::Worker => lines.push("role = \"worker\"".to_owned()),
         }
-        if let (Role::Control, Some(transport)) = (role, &setting.transport) {
+        if let (Role::Control, Some(transport)) = (role, &settings.transport) {
             lines.push(format!("advertise = [\"phalanx://{}:7000;transport={transport}\"]", host.ip));
         }
         fs::write(path(".toml"), lines.join("\n")).unwrap();
@@ -98,7 +98,7 @@ impl Agent {
         // `ip` and `setpriv` both use `exec`, so the child process is the agent itself.
         let process = command("ip")
             .args(["netns", "exec", &host.namespace, "setpriv", "--pdeathsig", "KILL"])
-            .arg(&setting.program)
+            .arg(&settings.program)
             .args(["agent", "--config"])
             .arg(path(".toml"))
             .stdin(Stdio::null())
@@ -106,47 +106,47 @@ impl Agent {
             .stderr(log)
             .spawn()
             .unwrap();
-        let (name, program) = (name.to_owned(), setting.program.clone());
+        let (name, program) = (name.to_owned(), settings.program.clone());
         Self { socket: path(".sock"), log: path(".log"), name, role, host, program, process }
     }
 
     /// Runs a CLI command and parses its JSON output. Returns `None` if the agent does not respond.
-    fn ask<T: DeserializeOwned>(&self, question: &[&str]) -> Option<T> {
-        let said = self.say(question)?;
-        let answer = serde_json::from_str(&said);
-        Some(answer.unwrap_or_else(|error| {
-            panic!("{}: cannot parse the output of {question:?}: {said}: {error}", self.name)
+    fn query<T: DeserializeOwned>(&self, arguments: &[&str]) -> Option<T> {
+        let stdout = self.run_cli(arguments)?;
+        let parsed = serde_json::from_str(&stdout);
+        Some(parsed.unwrap_or_else(|error| {
+            panic!("{}: cannot parse the output of {arguments:?}: {stdout}: {error}", self.name)
         }))
     }
 
-    fn say(&self, question: &[&str]) -> Option<String> {
+    fn run_cli(&self, arguments: &[&str]) -> Option<String> {
         let mut command = command("timeout");
-        command.arg(ANSWER_SECONDS).arg(&self.program).args(question).args(["-o", "json", "--socket"]);
+        command.arg(CLI_TIMEOUT_SECONDS).arg(&self.program).args(arguments).args(["-o", "json", "--socket"]);
         let output = command.arg(&self.socket).output().unwrap();
-        let said = String::from_utf8(output.stdout).unwrap();
+        let stdout = String::from_utf8(output.stdout).unwrap();
         // An incomplete list is printed even though the command fails.
-        (!said.is_empty() || output.status.success()).then_some(said)
+        (!stdout.is_empty() || output.status.success()).then_some(stdout)
     }
 
     /// Returns the node's status, or `None` if it does not respond.
     pub(crate) fn status(&self) -> Option<Status> {
-        self.ask(&["status"])
+        self.query(&["status"])
     }
 
     /// Returns this node's list of all nodes, or `None` if it does not respond.
     pub(crate) fn listing(&self) -> Option<Listing> {
-        self.ask(&["node", "ls"])
+        self.query(&["node", "ls"])
     }
 
     /// Returns the node's cluster events after event number `since`.
     pub(crate) fn events(&self, since: u64) -> Vec<Event> {
-        let said = self.say(&["events", "--since", &since.to_string()]).unwrap_or_default();
-        let events = said.lines().map(serde_json::from_str);
-        events.map(|event| event.unwrap_or_else(|error| panic!("{}: {said}: {error}", self.name))).collect()
+        let stdout = self.run_cli(&["events", "--since", &since.to_string()]).unwrap_or_default();
+        let events = stdout.lines().map(serde_json::from_str);
+        events.map(|event| event.unwrap_or_else(|error| panic!("{}: {stdout}: {error}", self.name))).collect()
     }
 
     /// Returns whether the agent's process is still running.
-    pub(crate) fn runs(&mut self) -> bool {
+    pub(crate) fn is_running(&mut self) -> bool {
         self.process.try_wait().unwrap().is_none()
     }
 

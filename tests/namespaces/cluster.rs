@@ -9,12 +9,12 @@ use tempfile::TempDir;
 use tests::program;
 use tokio::time::Instant;
 
-use crate::agent::{Agent, Role, Setting};
+use crate::agent::{Agent, Role, Settings};
+use crate::cli_output::Status;
 use crate::net::{Host, Net};
-use crate::seen::Status;
 
 /// The default timeout, which is long enough to only catch hangs.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(90);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The guaranteed time for membership views to agree after a partition heals.
 pub(crate) const AGREED_IN: Duration = Duration::from_secs(30);
@@ -24,20 +24,20 @@ pub(crate) const AGREED_IN: Duration = Duration::from_secs(30);
 pub(crate) const SERVED_IN: Duration = Duration::from_secs(60);
 
 /// How often to poll a condition. Each poll starts a CLI process.
-const LOOK_PAUSE: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The agents and their network. The field order makes the agents stop before the network is removed.
 pub(crate) struct Cluster {
     pub(crate) agents: Vec<Agent>,
     pub(crate) net: Net,
-    setting: Setting,
+    settings: Settings,
     /// The hosts of the planned control nodes.
     hosts: Vec<Host>,
-    _folder: TempDir,
+    _directory: TempDir,
 }
 
 /// The cluster's state before a fault, for later comparison.
-pub(crate) struct Before {
+pub(crate) struct Snapshot {
     generations: BTreeMap<String, String>,
     owners: BTreeMap<String, String>,
     /// The number of the last event on each control node.
@@ -48,17 +48,17 @@ impl Cluster {
     /// Creates a network with one switch per entry of `controls`, each with hosts for that many control
     /// nodes. No node is started.
     pub(crate) fn plan(controls: &[usize]) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let mut setting = Setting::new(program(), folder.path());
+        let directory = tempfile::tempdir().unwrap();
+        let mut settings = Settings::new(program(), directory.path());
         let mut net = Net::new(controls.len());
         let mut hosts = Vec::new();
         for (switch, count) in controls.iter().enumerate() {
             hosts.extend((0..*count).map(|_| net.add_host(switch)));
         }
         let peers: Vec<String> = hosts.iter().map(|host| format!("{}:7000", host.ip)).collect();
-        setting.peers = peers.join(",");
-        setting.expected_controls = hosts.len();
-        Self { agents: Vec::new(), net, setting, hosts, _folder: folder }
+        settings.peers = peers.join(",");
+        settings.expected_controls = hosts.len();
+        Self { agents: Vec::new(), net, settings, hosts, _directory: directory }
     }
 
     /// Starts a cluster and waits until it is ready. Each entry of `sides` gives the number of control nodes
@@ -79,8 +79,8 @@ impl Cluster {
                 cluster.start_worker(&format!("worker-{worker}"), host);
             }
         }
-        cluster.until("the control nodes form a cluster", PATIENCE, Self::agreed);
-        cluster.until("every worker has an owner", PATIENCE, Self::served);
+        cluster.until("the control nodes form a cluster", TIMEOUT, Self::agreed);
+        cluster.until("every worker has an owner", TIMEOUT, Self::served);
         println!("{} nodes are ready {} after starting", cluster.agents.len(), seconds(started));
         cluster
     }
@@ -88,29 +88,29 @@ impl Cluster {
     /// Starts the planned control node with this number, counting from 1.
     pub(crate) fn start_control(&mut self, number: usize) {
         let host = self.hosts[number - 1].clone();
-        let agent = Agent::start(&self.setting, &format!("control-{number}"), Role::Control, host);
+        let agent = Agent::start(&self.settings, &format!("control-{number}"), Role::Control, host);
         self.agents.push(agent);
     }
 
     /// Starts a worker on a host.
     pub(crate) fn start_worker(&mut self, name: &str, host: Host) {
-        self.agents.push(Agent::start(&self.setting, name, Role::Worker, host));
+        self.agents.push(Agent::start(&self.settings, name, Role::Worker, host));
     }
 
     /// Restricts nodes that start from now on to one transport.
-    pub(crate) fn ask_for_transport(&mut self, transport: &str) {
-        self.setting.transport = Some(transport.to_owned());
-        self.setting.peers.push_str(&format!(";transport={transport}"));
+    pub(crate) fn require_transport(&mut self, transport: &str) {
+        self.settings.transport = Some(transport.to_owned());
+        self.settings.peers.push_str(&format!(";transport={transport}"));
     }
 
     /// Makes nodes that start from now on detect their own advertised address.
-    pub(crate) fn find_themselves(&mut self) {
-        self.setting.find_themselves = true;
+    pub(crate) fn detect_addresses(&mut self) {
+        self.settings.detect_address = true;
     }
 
     /// Gives nodes that start from now on only this control node as a peer, counting from 1.
     pub(crate) fn know_only(&mut self, number: usize) {
-        self.setting.peers = format!("{}:7000", self.hosts[number - 1].ip);
+        self.settings.peers = format!("{}:7000", self.hosts[number - 1].ip);
     }
 
     /// Puts each planned host behind its own NAT router.
@@ -130,8 +130,8 @@ impl Cluster {
     }
 
     /// Returns the IP addresses of all nodes except those on `host`.
-    pub(crate) fn others(&self, than: &Host) -> Vec<Ipv4Addr> {
-        self.agents.iter().map(|agent| agent.host.ip).filter(|ip| *ip != than.ip).collect()
+    pub(crate) fn others(&self, host: &Host) -> Vec<Ipv4Addr> {
+        self.agents.iter().map(|agent| agent.host.ip).filter(|ip| *ip != host.ip).collect()
     }
 
     pub(crate) fn agent(&self, name: &str) -> &Agent {
@@ -147,16 +147,16 @@ impl Cluster {
     pub(crate) fn until(
         &self,
         what: &str,
-        patience: Duration,
+        timeout: Duration,
         holds: impl Fn(&Self) -> Result<(), String>,
     ) -> Duration {
         let started = Instant::now();
         loop {
             let Err(reason) = holds(self) else { return Instant::now() - started };
-            if Instant::now() - started > patience {
-                panic!("timed out after {patience:?} waiting until {what}: {reason}\n{}", self.logs());
+            if Instant::now() - started > timeout {
+                panic!("timed out after {timeout:?} waiting until {what}: {reason}\n{}", self.logs());
             }
-            sleep(LOOK_PAUSE);
+            sleep(POLL_INTERVAL);
         }
     }
 
@@ -166,8 +166,9 @@ impl Cluster {
     }
 
     fn statuses(&self) -> Result<Vec<(&Agent, Status)>, String> {
-        let ask = |agent: &'_ Agent| agent.status().ok_or_else(|| format!("{} does not respond", agent.name));
-        self.controls().map(|agent| Ok((agent, ask(agent)?))).collect()
+        let status_of =
+            |agent: &'_ Agent| agent.status().ok_or_else(|| format!("{} does not respond", agent.name));
+        self.controls().map(|agent| Ok((agent, status_of(agent)?))).collect()
     }
 
     /// Checks that every control node is ready and sees all control nodes as alive and active, with the same
@@ -179,10 +180,10 @@ impl Cluster {
             if !status.ready || !status.majority {
                 return Err(format!("{}: {}", agent.name, status.explanation));
             }
-            let not_well = |member: &&crate::seen::Member| {
+            let is_unhealthy = |member: &&crate::cli_output::Member| {
                 member.liveness != "alive" || member.state.as_deref() != Some("active")
             };
-            if let Some(member) = status.members.iter().find(not_well) {
+            if let Some(member) = status.members.iter().find(is_unhealthy) {
                 return Err(format!("{} sees {member:?}", agent.name));
             }
             let mut members: Vec<&str> = status.members.iter().map(|member| member.node.as_str()).collect();
@@ -236,11 +237,11 @@ impl Cluster {
     }
 
     /// Checks that every worker is ready and has an owner on its own switch.
-    pub(crate) fn served_at_hand(&self) -> Result<(), String> {
+    pub(crate) fn served_locally(&self) -> Result<(), String> {
         for worker in self.agents.iter().filter(|agent| agent.role == Role::Worker) {
             let status = worker.status().ok_or_else(|| format!("{} does not respond", worker.name))?;
-            let at_hand = |owner: &String| self.agent(owner).host.switch == worker.host.switch;
-            if !status.ready || !status.owner.as_ref().is_some_and(at_hand) {
+            let is_local = |owner: &String| self.agent(owner).host.switch == worker.host.switch;
+            if !status.ready || !status.owner.as_ref().is_some_and(is_local) {
                 return Err(format!(
                     "{} has the owner {:?}: {}",
                     worker.name, status.owner, status.explanation
@@ -253,26 +254,26 @@ impl Cluster {
     /// Checks that the control node `who` reports each of `others` with the given liveness.
     pub(crate) fn sees(&self, who: &str, others: &[&str], liveness: &str) -> Result<(), String> {
         let status = self.agent(who).status().ok_or_else(|| format!("{who} does not respond"))?;
-        let other_way = |member: &&crate::seen::Member| {
+        let differs = |member: &&crate::cli_output::Member| {
             others.contains(&member.node.as_str()) && member.liveness != liveness
         };
-        match status.members.iter().find(other_way) {
+        match status.members.iter().find(differs) {
             Some(member) => Err(format!("{who} sees {} as {}", member.node, member.liveness)),
             None => Ok(()),
         }
     }
 
     /// Checks that the control node `other` responds to queries from the control node `who`.
-    pub(crate) fn hears(&self, who: &str, other: &str) -> Result<(), String> {
+    pub(crate) fn reaches(&self, who: &str, other: &str) -> Result<(), String> {
         let listing = self.agent(who).listing().ok_or_else(|| format!("{who} does not respond"))?;
-        if listing.is_silent(other) { Err(format!("{who} cannot reach {other}")) } else { Ok(()) }
+        if listing.is_unreachable(other) { Err(format!("{who} cannot reach {other}")) } else { Ok(()) }
     }
 
     /// Captures the current owners, generations and event numbers.
-    pub(crate) fn before(&self) -> Before {
+    pub(crate) fn snapshot(&self) -> Snapshot {
         let generation = |agent: &Agent| (agent.name.clone(), agent.status().unwrap().generation);
         let number = |agent: &Agent| agent.events(0).last().map_or(0, |event| event.number);
-        Before {
+        Snapshot {
             owners: self.owners().unwrap(),
             generations: self.agents.iter().map(generation).collect(),
             numbers: self.controls().map(|agent| (agent.name.clone(), number(agent))).collect(),
@@ -281,16 +282,18 @@ impl Cluster {
 
     /// Returns the events of the given kinds on the control node `who` since `before`, each as its kind and
     /// node.
-    pub(crate) fn told(&self, before: &Before, who: &str, kinds: &[&str]) -> Vec<String> {
+    pub(crate) fn events_since(&self, before: &Snapshot, who: &str, kinds: &[&str]) -> Vec<String> {
         let events = self.agent(who).events(before.numbers[who]);
-        let those = events.into_iter().filter(|event| kinds.contains(&event.event.as_str()));
-        those.map(|event| [event.event, event.node.unwrap_or_default()].join(" ").trim().to_owned()).collect()
+        let matching = events.into_iter().filter(|event| kinds.contains(&event.event.as_str()));
+        matching
+            .map(|event| [event.event, event.node.unwrap_or_default()].join(" ").trim().to_owned())
+            .collect()
     }
 
     /// Asserts that no node has exited or restarted since `before`.
-    pub(crate) fn nobody_restarted(&mut self, before: &Before) {
+    pub(crate) fn assert_no_restarts(&mut self, before: &Snapshot) {
         for agent in &mut self.agents {
-            assert!(agent.runs(), "{} has exited:\n{}", agent.name, agent.last_lines());
+            assert!(agent.is_running(), "{} has exited:\n{}", agent.name, agent.last_lines());
             let generation = agent.status().unwrap().generation;
             assert_eq!(
                 generation, before.generations[&agent.name],
@@ -302,10 +305,10 @@ impl Cluster {
 
     /// Waits for the cluster to recover from a healed partition within the guaranteed times, and returns a
     /// summary of the timings.
-    pub(crate) fn healed(&mut self, before: &Before) -> String {
+    pub(crate) fn healed(&mut self, before: &Snapshot) -> String {
         let agreed = self.until("the views agree after healing", AGREED_IN, Self::agreed);
         let served = agreed + self.until("each worker has one owner after healing", SERVED_IN, Self::served);
-        self.nobody_restarted(before);
+        self.assert_no_restarts(before);
         format!(
             "views agreed after {:.1} s, every worker had an owner after {:.1} s",
             agreed.as_secs_f64(),
@@ -315,7 +318,7 @@ impl Cluster {
 
     /// Waits until every worker is back at its previous owner, as the restored ring requires, and returns a
     /// summary of the timing.
-    pub(crate) fn settled(&mut self, before: &Before) -> String {
+    pub(crate) fn settled(&mut self, before: &Snapshot) -> String {
         let settled = self.until("every worker is back at its previous owner", SERVED_IN, |cluster| {
             let owners = cluster.owners()?;
             if owners == before.owners {
@@ -323,7 +326,7 @@ impl Cluster {
             }
             Err(format!("{owners:?} instead of {:?}", before.owners))
         });
-        self.nobody_restarted(before);
+        self.assert_no_restarts(before);
         format!("back at its previous owner {:.1} s later", settled.as_secs_f64())
     }
 }

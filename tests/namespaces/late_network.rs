@@ -5,7 +5,7 @@ use std::process::Command;
 
 use tests::program;
 
-use crate::turn::Turn;
+use crate::test_lock::TestLock;
 
 /// The test script, which runs in its own namespace with the binary and a directory as arguments. It exits
 /// with 0 if the node advertises each new address.
@@ -33,11 +33,11 @@ reached_at "$1" 10.8.0.2
 "#;
 
 #[test]
-fn a_control_node_tells_the_address_that_its_machine_gets_later() {
-    let _turn = Turn::take();
-    let folder = tempfile::tempdir().unwrap();
+fn control_node_advertises_addresses_assigned_after_startup() {
+    let _lock = TestLock::acquire();
+    let directory = tempfile::tempdir().unwrap();
     let mut script = Command::new("unshare");
-    script.args(["--net", "sh", "-c", SCRIPT, "sh"]).arg(program()).arg(folder.path());
+    script.args(["--net", "sh", "-c", SCRIPT, "sh"]).arg(program()).arg(directory.path());
     let output = script.output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
 }

@@ -9,16 +9,16 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod advertised_address;
 mod agent;
+mod cli_output;
 mod cluster;
-mod cuts;
 mod ip;
 mod isolated;
 mod late_network;
 mod net;
 mod one_way;
-mod seen;
+mod partitions;
 mod start_up;
-mod turn;
-mod whereabouts;
+mod test_lock;
 mod without_udp;

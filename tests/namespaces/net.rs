@@ -20,7 +20,7 @@ const ROUTE: &str = "set -e
     done";
 
 /// The number of networks that this process has created.
-static MADE: AtomicU32 = AtomicU32::new(0);
+static CREATED: AtomicU32 = AtomicU32::new(0);
 
 /// A virtual network, whose namespaces are deleted on drop.
 pub(crate) struct Net {
@@ -42,7 +42,7 @@ impl Net {
     /// Creates a chain of `switches` switches.
     pub(crate) fn new(switches: usize) -> Self {
         remove_leftovers();
-        let name = format!("{PREFIX}{}-{}", std::process::id(), MADE.fetch_add(1, Ordering::Relaxed));
+        let name = format!("{PREFIX}{}-{}", std::process::id(), CREATED.fetch_add(1, Ordering::Relaxed));
         let net = Self { name, hosts: 0 };
         ip(&["netns", "add", &net.switches()]);
         let mut lines = Vec::new();
@@ -134,7 +134,7 @@ impl Net {
 
 impl Host {
     /// Adds an interface on a network without other hosts. The kernel lists its route first.
-    pub(crate) fn add_lonely_network(&self) {
+    pub(crate) fn add_dead_end_network(&self) {
         let lines = [
             "link add lonely type veth peer name nobody",
             "link set nobody up",

@@ -3,8 +3,8 @@
 use std::thread::sleep;
 use std::time::Duration;
 
-use crate::cluster::{Cluster, PATIENCE};
-use crate::turn::Turn;
+use crate::cluster::{Cluster, TIMEOUT};
+use crate::test_lock::TestLock;
 
 /// How long the one-way partition between two nodes lasts. It exceeds the failure detection time.
 const HOLD: Duration = Duration::from_secs(20);
@@ -13,11 +13,11 @@ const HOLD: Duration = Duration::from_secs(20);
 /// network. Returns the `down` events of control nodes 1 and 2.
 fn mute_and_heal(also: impl Fn(&Cluster) -> Result<(), String>) -> Vec<Vec<String>> {
     let mut cluster = Cluster::start(&[(3, 2)]);
-    let before = cluster.before();
+    let before = cluster.snapshot();
     let mute = cluster.control_host(3);
     let others = cluster.others(&mute);
     mute.mute(&others);
-    let known = cluster.until("the muted node is declared dead", PATIENCE, |cluster| {
+    let known = cluster.until("the muted node is declared dead", TIMEOUT, |cluster| {
         cluster.sees("control-1", &["control-3"], "down")?;
         cluster.sees("control-2", &["control-3"], "down")?;
         also(cluster)
@@ -25,27 +25,27 @@ fn mute_and_heal(also: impl Fn(&Cluster) -> Result<(), String>) -> Vec<Vec<Strin
     mute.unmute(&others);
     let healed = cluster.healed(&before);
     println!("one-way partition from all nodes: detected after {:.1} s, {healed}", known.as_secs_f64());
-    ["control-1", "control-2"].map(|who| cluster.told(&before, who, &["down"])).to_vec()
+    ["control-1", "control-2"].map(|who| cluster.events_since(&before, who, &["down"])).to_vec()
 }
 
 #[test]
-fn a_node_that_cannot_answer_knows_that_it_is_alone_and_harms_nobody_when_it_is_back() {
-    let _turn = Turn::take();
-    let told = mute_and_heal(|cluster| {
+fn muted_node_loses_its_majority_and_rejoins_without_false_failures() {
+    let _lock = TestLock::acquire();
+    let events = mute_and_heal(|cluster| {
         let status = cluster.agent("control-3").status().ok_or("control-3 does not respond")?;
         if status.majority { Err(format!("control-3 still sees {:?}", status.members)) } else { Ok(()) }
     });
-    for told in told {
-        assert_eq!(told, ["down control-3"], "only the muted node should be declared dead");
+    for events in events {
+        assert_eq!(events, ["down control-3"], "only the muted node should be declared dead");
     }
 }
 
 #[test]
 #[ignore = "takes a minute"]
-fn a_node_that_cannot_answer_one_other_stays() {
-    let _turn = Turn::take();
+fn node_muted_towards_one_peer_stays_alive() {
+    let _lock = TestLock::acquire();
     let mut cluster = Cluster::start(&[(3, 2)]);
-    let before = cluster.before();
+    let before = cluster.snapshot();
     let mute = cluster.control_host(3);
     let other = [cluster.control_host(1).ip];
     mute.mute(&other);
@@ -53,7 +53,7 @@ fn a_node_that_cannot_answer_one_other_stays() {
     sleep(HOLD);
     for who in ["control-1", "control-2", "control-3"] {
         assert_eq!(
-            cluster.told(&before, who, &["down"]),
+            cluster.events_since(&before, who, &["down"]),
             [""; 0],
             "indirect probes through the third node should succeed"
         );

@@ -2,17 +2,17 @@
 
 use tokio::time::Instant;
 
-use crate::cluster::{Cluster, PATIENCE, seconds};
-use crate::turn::Turn;
+use crate::cluster::{Cluster, TIMEOUT, seconds};
+use crate::test_lock::TestLock;
 
 #[test]
-fn a_node_that_found_nobody_at_its_start_connects_by_itself() {
-    let _turn = Turn::take();
+fn node_started_without_a_network_joins_once_it_is_connected() {
+    let _lock = TestLock::acquire();
     let mut cluster = Cluster::plan(&[3]);
     let host = cluster.control_host(1);
     cluster.net.unplug(&host);
     cluster.start_control(1);
-    cluster.until("control-1 reports that dialing both peers failed", PATIENCE, |cluster| {
+    cluster.until("control-1 reports that dialing both peers failed", TIMEOUT, |cluster| {
         let status = cluster.agent("control-1").status().ok_or("control-1 does not respond")?;
         assert!(!status.ready, "control-1 should not be ready without its peers: {}", status.explanation);
         let failed = status.sockets.iter().filter(|socket| socket.error.is_some()).count();
@@ -22,7 +22,7 @@ fn a_node_that_found_nobody_at_its_start_connects_by_itself() {
     cluster.start_control(3);
     cluster.net.plug(&host);
     let plugged = Instant::now();
-    cluster.until("the control nodes form a cluster", PATIENCE, Cluster::agreed);
+    cluster.until("the control nodes form a cluster", TIMEOUT, Cluster::agreed);
     println!("start without a network: the cluster formed {} after connecting", seconds(plugged));
-    cluster.until("every node has an owner", PATIENCE, Cluster::served);
+    cluster.until("every node has an owner", TIMEOUT, Cluster::served);
 }

@@ -2,16 +2,16 @@
 
 use tokio::time::Instant;
 
-use crate::cluster::{Cluster, PATIENCE, seconds};
-use crate::turn::Turn;
+use crate::cluster::{Cluster, TIMEOUT, seconds};
+use crate::test_lock::TestLock;
 
 /// Checks that a cluster whose hosts block UDP forms and recovers from a network partition. Nodes dial over
 /// `transport`, or over any transport if it is `None`.
-fn forms(transport: Option<&str>) {
-    let _turn = Turn::take();
+fn check_forms_and_heals(transport: Option<&str>) {
+    let _turn = TestLock::acquire();
     let mut cluster = Cluster::plan(&[3]);
     if let Some(transport) = transport {
-        cluster.ask_for_transport(transport);
+        cluster.require_transport(transport);
     }
     for number in 1..=3 {
         cluster.control_host(number).block_udp();
@@ -21,32 +21,32 @@ fn forms(transport: Option<&str>) {
     host.block_udp();
     cluster.start_worker("worker-1", host);
     let started = Instant::now();
-    cluster.until("the control nodes form a cluster", PATIENCE, Cluster::agreed);
-    cluster.until("every worker responds to calls", PATIENCE, Cluster::served);
+    cluster.until("the control nodes form a cluster", TIMEOUT, Cluster::agreed);
+    cluster.until("every worker responds to calls", TIMEOUT, Cluster::served);
     println!(
         "without UDP, transport {}: all workers responded after {}",
         transport.unwrap_or("any"),
         seconds(started)
     );
-    let before = cluster.before();
+    let before = cluster.snapshot();
     // Gossip, worker sessions and operator requests all use TCP here. A disconnected node must still be
     // detected as down, and must rejoin afterwards.
-    let lonely = cluster.control_host(2);
-    cluster.net.unplug(&lonely);
-    cluster.until("the other control nodes mark control-2 as down", PATIENCE, |cluster| {
+    let isolated = cluster.control_host(2);
+    cluster.net.unplug(&isolated);
+    cluster.until("the other control nodes mark control-2 as down", TIMEOUT, |cluster| {
         cluster.sees("control-1", &["control-2"], "down")?;
         cluster.sees("control-3", &["control-2"], "down")
     });
-    cluster.net.plug(&lonely);
+    cluster.net.plug(&isolated);
     println!("without UDP: {}", cluster.healed(&before));
 }
 
 #[test]
-fn a_cluster_without_udp_forms_and_heals() {
-    forms(None);
+fn cluster_without_udp_forms_and_heals() {
+    check_forms_and_heals(None);
 }
 
 #[test]
-fn a_cluster_that_asks_for_websocket_forms_and_heals() {
-    forms(Some("wss"));
+fn cluster_configured_for_websocket_forms_and_heals() {
+    check_forms_and_heals(Some("wss"));
 }

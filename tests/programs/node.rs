@@ -13,20 +13,20 @@ use std::path::Path;
 
 use phalanx::{Address, Config, Control, Secret, StaticPeers, SystemEntropy, Worker};
 use phalanx_operator::{Server, Socket};
-use tests::{CLUSTER_NAME, Story, Teller};
+use tests::{CLUSTER_NAME, Story, StoryHandler};
 use tokio::io::AsyncReadExt;
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let [role, secret, name, reached, peers, folder] = arguments.as_slice() else {
+    let [role, secret, name, advertised, peers, directory] = arguments.as_slice() else {
         return Err("usage: control|worker SECRET NAME ADVERTISED_ADDRESS PEERS DIRECTORY".into());
     };
     let filter = tracing_subscriber::EnvFilter::from_env("PHALANX_LOG");
     tracing_subscriber::fmt().with_ansi(false).with_env_filter(filter).with_writer(std::io::stderr).init();
     let secret: Secret = secret.parse()?;
     let peers = peers.split(',').map(str::parse).collect::<Result<Vec<SocketAddr>, _>>()?;
-    let folder = Path::new(folder);
+    let directory = Path::new(directory);
     if role == "control" {
         let mut builder = Control::builder(CLUSTER_NAME, &secret)
             .id(name)
@@ -34,11 +34,11 @@ async fn main() -> Result<(), Box<dyn Error>> {
             .discover(StaticPeers::new(peers))
             .expected_controls(3)
             .config(Config::local());
-        if reached != "-" {
-            builder = builder.advertise([reached.parse::<Address>()?]);
+        if advertised != "-" {
+            builder = builder.advertise([advertised.parse::<Address>()?]);
         }
         let control = builder.start().await?;
-        let socket = Socket::bind(folder.join(format!("{name}.sock"))).await?;
+        let socket = Socket::bind(directory.join(format!("{name}.sock"))).await?;
         let _server = Server::start(&control, Some(socket));
         run(control.local_addr()).await
     } else {
@@ -47,22 +47,22 @@ async fn main() -> Result<(), Box<dyn Error>> {
             .listen("127.0.0.1:0")
             .discover(StaticPeers::new(peers))
             .config(Config::local())
-            .job::<Story>(Teller::default());
-        let worker = with_drivers(builder, folder)?.start().await?;
+            .job::<Story>(StoryHandler::default());
+        let worker = with_drivers(builder, directory)?.start().await?;
         run(worker.local_addr()).await
     }
 }
 
 fn with_drivers(
     builder: phalanx::WorkerBuilder,
-    folder: &Path,
+    directory: &Path,
 ) -> Result<phalanx::WorkerBuilder, Box<dyn Error>> {
     use phalanx_drivers::kv::{Kv, KvLimits, KvStore};
     let builder = builder.job::<Kv>(KvStore::new(KvLimits::default(), &SystemEntropy::new()));
     #[cfg(unix)]
     let builder = {
         use phalanx_drivers::files::{Access, FileServer, Files, FilesPolicy};
-        let policy = FilesPolicy::new().root("data", folder, Access::ReadWrite);
+        let policy = FilesPolicy::new().root("data", directory, Access::ReadWrite);
         builder.job::<Files>(FileServer::open(&policy)?)
     };
     Ok(builder)

@@ -17,14 +17,15 @@ fn main() -> Result<(), Box<dyn Error>> {
 
     supervise_if_asked();
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let [secret, address, name, folder, keeping, group @ ..] = arguments.as_slice() else {
+    let [secret, address, name, directory, exit_mode, group @ ..] = arguments.as_slice() else {
         return Err("usage: SECRET ADDRESS NAME DIRECTORY kill|keep [CGROUP]".into());
     };
     let secret: Secret = secret.parse()?;
     let address: SocketAddr = address.parse()?;
-    let mut policy =
-        Policy::new(format!("{folder}/logs"), Supervisor::ThisProgram).allow_program("sh").allow_root(folder);
-    if keeping == "keep" {
+    let mut policy = Policy::new(format!("{directory}/logs"), Supervisor::ThisProgram)
+        .allow_program("sh")
+        .allow_root(directory);
+    if exit_mode == "keep" {
         policy = policy.allow_keeping();
     }
     if let Some(group) = group.first() {

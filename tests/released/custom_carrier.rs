@@ -1,10 +1,9 @@
-//! A custom carrier for networks that block UDP. Each node tunnels its datagrams over a TCP connection to a
-//! relay, like a VPN. Two clusters share the relay and use the same virtual addresses, which exist on no real
-//! interface. At the end, the example prints the traffic that the relay forwarded.
+//! A carrier of one's own: clusters where no UDP gets through. Every datagram travels in a TCP connection to a relay, as in a
+//! VPN, and the relay passes it on. Two clusters share the relay and even have the same addresses, none of which exists on
+//! any machine; in the end the relay says what has travelled by it.
 //!
-//! The carrier only replaces `Environment::network`. The datagrams are encrypted and authenticated end to
-//! end, and Phalanx tolerates their loss or duplication. The relay therefore does not need to be trusted, and
-//! reads only the addresses.
+//! The carrier replaces `Environment::network` and nothing else. What it carries is encrypted from end to end and
+//! authenticated, it may be lost or come twice: so the relay needs not be trusted, and reads nothing but the addresses.
 //!
 //! ```text
 //! cargo run -p examples --bin custom_carrier
@@ -32,21 +31,21 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tracing_subscriber::filter::LevelFilter;
 
-/// The ID and name of each cluster. The relay uses the ID to keep their traffic apart.
+/// The clusters, and the number that keeps them apart in the relay.
 const CLUSTERS: [(u32, &str); 2] = [(1, "harbour"), (2, "station")];
 
-/// The virtual addresses of the nodes, which are the same in both clusters.
+/// Where the nodes of each cluster believe to be: addresses of their own world.
 const ATHENS: &str = "10.77.0.1:7000";
 const SPARTA: &str = "10.77.0.2:7000";
 const CAMERA: &str = "10.77.0.9:7000";
 
-/// The capacity of each datagram queue. A full queue drops datagrams, like that of a network card.
+/// How many datagrams wait at each place before more are lost, as in the queue of a network card.
 const WAITING_MAX: usize = 1_024;
 
 /// How long the program waits for a cluster to form.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// A datagram with its source and destination, as sent through the tunnel.
+/// A datagram on its way.
 #[derive(Serialize, Deserialize)]
 struct Packet {
     from: SocketAddr,
@@ -54,7 +53,7 @@ struct Packet {
     contents: Bytes,
 }
 
-/// The custom carrier. Its sockets send their datagrams to the relay over TCP.
+/// The carrier: sockets whose datagrams travel over TCP to the relay.
 struct Tunnel {
     relay: SocketAddr,
     cluster: u32,
@@ -76,18 +75,17 @@ impl Network for Tunnel {
     }
 }
 
-/// A node's end of a tunnel. Dropping it closes the TCP connection.
+/// One end of a tunnel. The connection ends with it.
 #[derive(Debug)]
 struct TunnelSocket {
     local: SocketAddr,
     outgoing: mpsc::Sender<Vec<u8>>,
-    /// Frames from the relay. The `UdpSocket` contract guarantees that only one task reads them.
+    /// Read by one task only, as the trait says.
     incoming: Mutex<mpsc::Receiver<Vec<u8>>>,
 }
 
 impl UdpSocket for TunnelSocket {
-    /// Queues a datagram, or drops it as UDP would if the queue is full. The socket is therefore always
-    /// writable.
+    /// What finds no room is lost, as UDP would lose it: so it can always be written.
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         let contents = Bytes::copy_from_slice(transmit.contents);
         let packet = Packet { from: self.local, to: transmit.destination, contents };
@@ -111,8 +109,7 @@ impl UdpSocket for TunnelSocket {
         };
         loop {
             let Some(frame) = ready!(incoming.poll_recv(cx)) else {
-                // The relay is gone. An error would stop the node, so behave like a network that is down
-                // instead.
+                // An error would end the node, which goes on without a network as any other node does.
                 return Poll::Pending;
             };
             let Ok(Packet { from, contents, .. }) = postcard::from_bytes(&frame) else { continue };
@@ -129,7 +126,7 @@ impl UdpSocket for TunnelSocket {
     }
 }
 
-/// Writes each frame to the TCP connection as a two-byte length followed by the contents.
+/// Frames on a TCP connection: two bytes of length, then the contents.
 async fn write_frames(mut writer: OwnedWriteHalf, mut frames: mpsc::Receiver<Vec<u8>>) {
     while let Some(frame) = frames.recv().await {
         let Ok(length) = u16::try_from(frame.len()) else { continue };
@@ -152,17 +149,17 @@ async fn read_frame(reader: &mut OwnedReadHalf) -> Option<Vec<u8>> {
     Some(frame)
 }
 
-/// A route through the relay: cluster ID, source address and destination address.
+/// A way through the relay: which cluster, from where, to where.
 type Way = (u32, SocketAddr, SocketAddr);
 
-/// Forwards datagrams between tunnels and counts the traffic on each route.
+/// The relay: whose tunnel ends where, and what has travelled by it.
 #[derive(Clone, Default)]
 struct Relay(Arc<Mutex<Switch>>);
 
 #[derive(Default)]
 struct Switch {
     ends: BTreeMap<(u32, SocketAddr), mpsc::Sender<Vec<u8>>>,
-    /// Per route: the number of datagrams, their total bytes, and the number of datagrams dropped.
+    /// Datagrams and bytes, and how many found nobody or no room.
     travelled: BTreeMap<Way, (u64, u64, u64)>,
 }
 
@@ -177,7 +174,7 @@ impl Relay {
         }
     }
 
-    /// Serves one node's tunnel. The first frame contains the node's cluster ID and virtual address.
+    /// Serves the tunnel of one node. The first frame says which cluster, and which address.
     async fn serve_one(self, connection: TcpStream) {
         let (mut reader, writer) = connection.into_split();
         let Some(hello) = read_frame(&mut reader).await else { return };
@@ -189,7 +186,7 @@ impl Relay {
         self.lock().ends.remove(&end);
     }
 
-    /// Forwards a datagram within its cluster. Drops it if its source address is not that of the tunnel.
+    /// Passes a datagram on within its cluster. A node can only send in its own name.
     fn pass(&self, (cluster, from): (u32, SocketAddr), frame: Vec<u8>) {
         let Ok(packet) = postcard::from_bytes::<Packet>(&frame) else { return };
         let Switch { ends, travelled } = &mut *self.lock();
@@ -201,7 +198,7 @@ impl Relay {
     }
 }
 
-/// A job class whose request returns a picture.
+/// The contract of a camera.
 struct Camera;
 
 impl JobClass for Camera {
@@ -217,7 +214,7 @@ impl JobClass for Camera {
     type Error = Nothing;
 }
 
-/// The worker-side handler of [`Camera`].
+/// The worker's half.
 struct Lens(&'static str);
 
 impl JobHandler<Camera> for Lens {
@@ -226,7 +223,7 @@ impl JobHandler<Camera> for Lens {
     }
 }
 
-/// A cluster whose nodes use virtual addresses that only the relay can route.
+/// A cluster whose nodes know each other by addresses that only the relay understands.
 struct Cluster {
     athens: Control,
     sparta: Control,
@@ -275,15 +272,11 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let mut clusters = Vec::new();
     for (number, name) in CLUSTERS {
         let cluster = Cluster::start(at, number, name).await?;
-        // Call through both control nodes. One of them does not own the worker and must forward the call.
+        // Both are asked, so that one of them has to ask the other one.
         for control in [&cluster.athens, &cluster.sparta] {
             let picture = control.worker(cluster.camera.id()).request::<Camera>(()).await?;
-            assert_eq!(
-                picture,
-                format!("a picture of the {name} by camera"),
-                "the response should come from the same cluster"
-            );
-            println!("{name}: {} at {} received {picture}", control.id(), control.local_addr());
+            assert_eq!(picture, format!("a picture of the {name} by camera"), "the clusters are apart");
+            println!("{name}: {} at {} has got {picture}", control.id(), control.local_addr());
         }
         clusters.push(cluster);
     }
@@ -291,22 +284,19 @@ async fn main() -> Result<(), Box<dyn Error>> {
         cluster.shutdown().await;
     }
 
-    println!("\ntraffic through the relay:");
+    println!("\nwhat has travelled by the relay:");
     for ((number, from, to), (datagrams, bytes, lost)) in &relay.lock().travelled {
         println!(
             "  cluster {number}: {from:<15} -> {to:<15} {datagrams:>4} datagrams, {bytes:>6} bytes, {lost} lost"
         );
     }
     let carried = |number| relay.lock().travelled.keys().filter(|(of, ..)| *of == number).count();
-    assert!(
-        CLUSTERS.iter().all(|(number, _)| carried(*number) >= 4),
-        "all traffic should go through the relay"
-    );
+    assert!(CLUSTERS.iter().all(|(number, _)| carried(*number) >= 4), "nothing went another way");
     Ok(())
 }
 
 #[test]
-#[ignore = "run in a separate process by `released_examples_still_work`"]
+#[ignore = "`released` runs it in a process of its own"]
 fn program() -> Result<(), Box<dyn Error>> {
     main()
 }

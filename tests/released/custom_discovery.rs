@@ -1,9 +1,8 @@
-//! A custom discovery strategy: a bulletin board on which control nodes post their addresses. Two control
-//! nodes and a worker find each other through it. A third control node joins later, and one that leaves
-//! removes its entry.
+//! A way of one's own to find the others: a bulletin board, to which control nodes pin a notice that says where they are.
+//! Two control nodes and a worker find each other by it, one more joins later, and one that leaves takes its notice down.
 //!
-//! The board is a small TCP server in this program. An entry lasts as long as the connection that posted it,
-//! so a crashed node leaves no stale entry.
+//! The board is a TCP server of a few lines, here in the same program. A notice hangs for as long as the connection stands
+//! over which it was pinned, so that nobody has to tidy up after a node that has crashed.
 //!
 //! ```text
 //! cargo run -p examples --bin custom_discovery
@@ -30,17 +29,16 @@ use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
-/// The maximum number of bytes read from one connection. Enough for 128 entries, each with the maximum number
-/// of addresses.
+/// The most that a board or its reader says over one connection: 128 notices with every address that a node may have.
 const SAID_BYTES_MAX: u64 = 1024 * 1024;
 
-/// The delay before reconnecting to an unreachable board.
+/// How long to wait before a board that is away is asked again.
 const BOARD_PAUSE: Duration = Duration::from_secs(1);
 
 /// How long the program waits for the cluster to change.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// The discovery strategy. Its only state is the edition (version number) of the board that it last read.
+/// The strategy. It keeps nothing of what it finds but the number of the edition that it has read.
 struct BulletinBoard {
     board: SocketAddr,
     edition: AtomicU64,
@@ -51,7 +49,7 @@ impl BulletinBoard {
         Self { board, edition: AtomicU64::new(0) }
     }
 
-    /// Connects to the board and sends one line.
+    /// Opens a connection, and says one line.
     async fn say(&self, line: &str) -> io::Result<BufReader<Take<TcpStream>>> {
         let mut connection = TcpStream::connect(self.board).await?;
         connection.write_all(format!("{line}\n").as_bytes()).await?;
@@ -66,29 +64,29 @@ impl BulletinBoard {
 }
 
 impl Discover for BulletinBoard {
-    /// Reads the board. The response is the edition number, followed by one line of addresses per node.
+    /// Reads the board: the number of its edition, then the addresses of one node a line.
     async fn find(&self, context: &DiscoverContext) -> Result<Candidates, DiscoverError> {
         let mut answer =
             self.say(&format!("read {}", cluster(context))).await.map_err(DiscoverError::other)?;
         let mut text = String::new();
         answer.read_to_string(&mut text).await.map_err(DiscoverError::other)?;
         let (edition, notices) =
-            text.split_once('\n').ok_or_else(|| DiscoverError::other("the board's response is truncated"))?;
+            text.split_once('\n').ok_or_else(|| DiscoverError::other("a torn notice"))?;
         self.edition.store(edition.parse().map_err(DiscoverError::other)?, Ordering::Relaxed);
-        // Anyone can write to the board, so skip lines that are not addresses.
+        // What is no address, somebody else has scribbled there.
         let addresses = notices.lines().filter_map(|line| line.parse::<AddressList>().ok()).flatten();
-        // `StaticPeers` resolves any host names among the addresses.
+        // Addresses may be names: these are looked up as those of any peer.
         StaticPeers::new(addresses).find(context).await
     }
 
-    /// Waits until the board reports a new edition.
+    /// The board itself says when there is another edition of it.
     async fn changed(&self, _: &DiscoverContext) {
         while self.wait_for_news().await.is_err() {
             sleep(BOARD_PAUSE).await;
         }
     }
 
-    /// Posts this node's entry, and holds the connection open until the announcement is withdrawn.
+    /// Pins a notice, and keeps the connection by which it hangs.
     async fn announce(
         &self,
         context: &DiscoverContext,
@@ -101,27 +99,26 @@ impl Discover for BulletinBoard {
         tokio::select! {
             biased;
             () = &mut withdrawn => {}
-            // The caller retries after an error, which posts the entry again once the board is back.
-            _ = answer.read_to_end(&mut ignored) => return Err(DiscoverError::other("the board closed the connection")),
+            // The caller comes again, and pins it to the board that is there then.
+            _ = answer.read_to_end(&mut ignored) => return Err(DiscoverError::other("the board fell off the wall")),
         }
         answer.get_mut().get_mut().shutdown().await.map_err(DiscoverError::other)?;
-        // The board closes the connection once it has removed the entry.
+        // The board hangs up once the notice is down.
         answer.read_to_end(&mut ignored).await.map(drop).map_err(DiscoverError::other)
     }
 
-    /// Polls rarely, because `changed` already reports changes.
+    /// There is no need to look often, where one hears of changes.
     fn refresh(&self) -> Refresh {
         Refresh::Every(Duration::from_secs(60))
     }
 }
 
-/// Returns the cluster ID, which separates the entries of clusters that share a board. The ID is derived from
-/// the cluster's name and secret, and reveals neither.
+/// On a board for several clusters each notice says whose it is. The id follows from name and secret, and gives neither away.
 fn cluster(context: &DiscoverContext) -> &str {
     context.cluster.as_ref().map_or("-", |cluster| &cluster.id)
 }
 
-/// The board's entries (cluster, node and addresses), keyed by connection number.
+/// What hangs on the board: by the number of the connection, cluster, node and addresses.
 #[derive(Default)]
 struct Board {
     edition: u64,
@@ -134,7 +131,7 @@ impl Board {
     }
 }
 
-/// Accepts connections to the board and serves each in its own task.
+/// Answers everybody who comes, each for themselves.
 async fn serve(listener: TcpListener, board: Arc<watch::Sender<Board>>) {
     let mut number = 0;
     while let Ok((connection, _)) = listener.accept().await {
@@ -165,7 +162,7 @@ async fn answer(mut connection: TcpStream, number: u64, board: Arc<watch::Sender
         }
         ["pin", cluster, node, addresses] => {
             pin(&board, number, Some([*cluster, *node, *addresses].map(str::to_owned)));
-            // Keep the entry until the client disconnects or its process dies.
+            // Until they hang up, or their process is gone.
             let _ = lines.next_line().await;
             pin(&board, number, None);
             Ok(())
@@ -174,7 +171,7 @@ async fn answer(mut connection: TcpStream, number: u64, board: Arc<watch::Sender
     }
 }
 
-/// Posts the entry of connection `number`, or removes it if `notice` is `None`.
+/// Pins a notice, or takes it down.
 fn pin(board: &watch::Sender<Board>, number: u64, notice: Option<[String; 3]>) {
     board.send_modify(|board| {
         board.edition += 1;
@@ -186,7 +183,7 @@ fn pin(board: &watch::Sender<Board>, number: u64, notice: Option<[String; 3]>) {
     });
 }
 
-/// A job class whose request returns a greeting.
+/// The contract: a greeting.
 struct Greeting;
 
 impl JobClass for Greeting {
@@ -202,7 +199,7 @@ impl JobClass for Greeting {
     type Error = Nothing;
 }
 
-/// The worker-side handler of [`Greeting`].
+/// The worker's half.
 struct Greeter;
 
 impl JobHandler<Greeting> for Greeter {
@@ -213,7 +210,7 @@ impl JobHandler<Greeting> for Greeter {
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    // Suppress the warning that a node dialed itself. Every node finds its own entry on the board.
+    // Not that a node has found itself on the board, which it always does.
     let levels = Targets::new()
         .with_default(LevelFilter::WARN)
         .with_target("phalanx_transport::prove", LevelFilter::ERROR);
@@ -224,7 +221,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     tokio::spawn(serve(listener, board.clone()));
     let secret = Secret::generate(&SystemEntropy::new());
 
-    println!("two control nodes and a worker know only the address of the board, {at}:");
+    println!("two control nodes and a worker know nothing but the board at {at}:");
     let started = Instant::now();
     let athens = control("athens", &secret, at).await?;
     let sparta = control("sparta", &secret, at).await?;
@@ -239,7 +236,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     println!("{}", athens.worker(worker.id()).request::<Greeting>("athens".to_owned()).await?);
     println!("  after {} ms", started.elapsed().as_millis());
 
-    println!("\na third control node reads the board and posts its own entry:");
+    println!("\na third one reads who is there, and pins its own notice:");
     let started = Instant::now();
     let thebes = control("thebes", &secret, at).await?;
     for control in [&athens, &sparta, &thebes] {
@@ -250,14 +247,14 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     println!("\nsparta leaves:");
     sparta.shutdown().await;
-    assert_eq!(board.borrow().names(), ["athens", "thebes"], "a node that left should not be on the board");
+    assert_eq!(board.borrow().names(), ["athens", "thebes"], "who has left is found no more");
     println!("{}", thebes.worker(worker.id()).request::<Greeting>("thebes again".to_owned()).await?);
 
-    println!("\nthe other nodes shut down:");
+    println!("\nthe others end:");
     worker.shutdown().await;
     thebes.shutdown().await;
     athens.shutdown().await;
-    assert!(board.borrow().notices.is_empty(), "the board should be empty");
+    assert!(board.borrow().notices.is_empty(), "nobody's notice is left");
     Ok(())
 }
 
@@ -266,7 +263,7 @@ async fn control(name: &str, secret: &Secret, board: SocketAddr) -> Result<Contr
     Ok(builder.discover(BulletinBoard::at(board)).expected_controls(2).start().await?)
 }
 
-/// Waits until `control` sees `count` active control nodes.
+/// Waits until a control node sees so many of them active.
 async fn sees(control: &Control, count: usize) -> Result<(), Box<dyn Error>> {
     let mut cluster = control.cluster();
     timeout(PATIENCE, cluster.wait_for(|view| view.roster.active().count() == count)).await??;
@@ -274,7 +271,7 @@ async fn sees(control: &Control, count: usize) -> Result<(), Box<dyn Error>> {
 }
 
 #[test]
-#[ignore = "run in a separate process by `released_examples_still_work`"]
+#[ignore = "`released` runs it in a process of its own"]
 fn program() -> Result<(), Box<dyn Error>> {
     main()
 }

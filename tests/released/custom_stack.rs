@@ -1,6 +1,5 @@
-//! Membership and placement without the `phalanx` facade. Four control nodes gossip over plain UDP sockets,
-//! and each computes the owner of every worker. When one node is killed, the ring moves hardly more
-//! partitions than necessary.
+//! Membership and placement without the facade: four control nodes gossip over plain UDP sockets, each computes who owns
+//! which worker, and when one of them is killed the ring moves no more than it must.
 //!
 //! ```text
 //! cargo run -p examples --bin custom_stack
@@ -32,24 +31,22 @@ const PACKET_BYTES_MAX: usize = 65_507;
 /// How long the program waits for the cluster to agree.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The contents of one UDP packet between the nodes.
+/// What goes over the wire.
 #[derive(Serialize, Deserialize)]
 enum Packet {
-    /// Identifies the sender. A node that did not know the sender replies with its own `Hello`.
+    /// The sender is this boot; answered in kind where it was not known.
     Hello(Boot),
     Datagram(Bytes),
-    /// A sync message, which must arrive intact and in order. UDP provides that on a loopback interface. On a
-    /// real network, send these over a stream.
+    /// Whole and in order by promise. On a loopback interface a UDP packet is; elsewhere this belongs on a stream.
     Sync(Bytes),
 }
 
-/// A UDP socket that identifies peers by their addresses. Production code would authenticate them. UDP has no
-/// connections to lose, so this never reports `Incoming::Unreachable`, and only membership's probes detect
-/// failed nodes.
+/// A UDP socket that knows its peers by their addresses. A real one would authenticate them. UDP has no links that can be
+/// lost, so it never says `Incoming::Unreachable`: only the probes of membership find the dead.
 struct Loopback {
     socket: UdpSocket,
     local: Boot,
-    /// The address of each peer. Updated when a `Hello` arrives, and read for every packet.
+    /// Changed when a hello comes, read for each packet.
     peers: Mutex<BTreeMap<NodeId, SocketAddr>>,
 }
 
@@ -58,14 +55,14 @@ impl Loopback {
         self.peers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sends a packet on a best-effort basis, dropping it if the socket is not ready.
+    /// As well as it can: what the socket does not take is dropped, as a datagram may be.
     fn send_packet(&self, to: SocketAddr, packet: &Packet) {
         if let Ok(bytes) = postcard::to_stdvec(packet) {
             let _ = self.socket.try_send_to(&bytes, to);
         }
     }
 
-    /// Decodes a packet. Returns `None` if there is nothing to pass on to membership.
+    /// Makes sense of a packet; `None` where it says nothing to membership.
     fn take_in(&self, sender: SocketAddr, packet: &[u8]) -> Option<Incoming> {
         let known = self.peers().iter().find(|(_, at)| **at == sender).map(|(node, _)| node.clone());
         match (postcard::from_bytes(packet).ok()?, known) {
@@ -113,7 +110,7 @@ struct Node {
 }
 
 impl Node {
-    /// Starts a control node and sends a `Hello` to each of `others`.
+    /// Starts a control node that says hello to those that are there.
     async fn start(name: &str, seed: u64, others: &[Node]) -> Result<Self, Box<dyn Error>> {
         let boot = Boot { node: name.parse()?, generation: Generation::from_u64(1) };
         let socket = UdpSocket::bind("127.0.0.1:0").await?;
@@ -143,24 +140,20 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let before = agreed(&nodes).await?;
     print(&before, &before)?;
 
-    let killed = nodes.pop().ok_or("there is no node to kill")?;
+    let killed = nodes.pop().ok_or("four are more than none")?;
     println!("\n{} is killed", killed.name);
     let start = Instant::now();
     killed.driver.abort();
     let after = agreed(&nodes).await?;
-    println!("{:.1} s later the others have declared it dead\n", start.elapsed().as_secs_f64());
+    println!("{:.1} s later the others have given it up\n", start.elapsed().as_secs_f64());
     print(&after, &before)?;
 
     let plan = Plan::between(&before, &after);
     let (moves, ideal) = (plan.moves().len(), plan.ideal());
-    println!("\n{moves} partitions moved; {ideal} belonged to {} and had to move", killed.name);
-    assert_eq!(ideal, before.share(&killed.name), "the minimum should be the killed node's share");
-    assert_eq!(
-        plan.moved_from(&killed.name).count(),
-        ideal,
-        "all of the killed node's partitions should move"
-    );
-    assert!(moves as f64 <= 1.15 * ideal as f64, "few other partitions should move");
+    println!("\n{moves} partitions have moved; {ideal} were {}'s and had to", killed.name);
+    assert_eq!(ideal, before.share(&killed.name), "what the killed node owned has to move");
+    assert_eq!(plan.moved_from(&killed.name).count(), ideal, "all of it has moved");
+    assert!(moves as f64 <= 1.15 * ideal as f64, "and hardly anything else");
 
     for node in nodes {
         node.membership.leave().await?;
@@ -169,8 +162,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Waits until the roster of each of `nodes` has that many active members, and prints the members that each
-/// considers alive. Each node computes the placement locally, without coordination.
+/// Waits until each node sees these as owners, and no other, and prints whom it sees alive. Each computes the placement
+/// for itself, and nobody asks anybody about it.
 async fn agreed(nodes: &[Node]) -> Result<Placement, Box<dyn Error>> {
     let mut placements = Vec::new();
     for node in nodes {
@@ -182,13 +175,13 @@ async fn agreed(nodes: &[Node]) -> Result<Placement, Box<dyn Error>> {
         println!("{} sees alive: {}", node.name, alive.join(", "));
         placements.push(Placement::compute(&view.roster));
     }
-    let first = placements.pop().ok_or("there are no nodes")?;
+    let first = placements.pop().ok_or("there is no node to ask")?;
     let same = |other: &Placement| Plan::between(other, &first).is_empty();
-    assert!(placements.iter().all(same), "equal rosters should give equal placements");
+    assert!(placements.iter().all(same), "equal rosters give equal owners");
     Ok(first)
 }
 
-/// Prints each node's share of the partitions and each worker's owner, with the previous owner if it changed.
+/// Prints who owns what, and what of it somebody else owned before.
 fn print(placement: &Placement, before: &Placement) -> Result<(), Box<dyn Error>> {
     for node in placement.owner_nodes() {
         println!("  {node:<5} owns {:>5} partitions", placement.share(node));
@@ -196,14 +189,14 @@ fn print(placement: &Placement, before: &Placement) -> Result<(), Box<dyn Error>
     for name in WORKERS {
         let worker: NodeId = name.parse()?;
         let (Some(was), Some(is)) = (before.owner_of(&worker), placement.owner_of(&worker)) else { continue };
-        let moved = if was.node == is.node { String::new() } else { format!(", previously {}", was.node) };
+        let moved = if was.node == is.node { String::new() } else { format!(", before {}", was.node) };
         println!("  {name:<9} belongs to {}{moved}", is.node);
     }
     Ok(())
 }
 
 #[test]
-#[ignore = "run in a separate process by `released_examples_still_work`"]
+#[ignore = "`released` runs it in a process of its own"]
 fn program() -> Result<(), Box<dyn Error>> {
     main()
 }

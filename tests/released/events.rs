@@ -1,5 +1,5 @@
-//! Event loss is always reported: every lost event falls in a gap with known bounds. First, a slow handler
-//! makes a small outbox overflow. Then a worker is killed in the middle of a task and restarts.
+//! What becomes of events that nobody can keep: each missing one lies in a gap with its bounds, and nothing is lost in
+//! silence. A slow handler meets a small outbox; then a worker is killed in the middle of its task and starts again.
 //!
 //! ```text
 //! cargo run -p examples --bin events
@@ -18,17 +18,16 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 use tracing_subscriber::filter::LevelFilter;
 
-/// The number of readings that the first task emits. It exceeds what can be in flight and in the outbox
-/// together.
+/// How many readings the first task emits: more than may be under way at one time and fit the outbox together.
 const READINGS: u64 = 5_000;
 
-/// The outbox limit for unacknowledged events, in bytes. It holds a few dozen readings.
+/// How many bytes of unacknowledged events the worker keeps: a few dozen readings.
 const OUTBOX_BYTES_MAX: usize = 4 << 10;
 
-/// How long the program waits for each expected event.
+/// How long the program waits for what must come.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// A job class whose task emits temperature readings.
+/// The contract of a thermometer.
 struct Thermometer;
 
 #[derive(Serialize, Deserialize)]
@@ -50,32 +49,31 @@ impl JobClass for Thermometer {
     type Error = String;
 }
 
-/// The worker-side handler of [`Thermometer`].
+/// The worker's half.
 struct Probe;
 
 impl JobHandler<Thermometer> for Probe {
     async fn task(&self, cx: TaskContext<Thermometer>, measure: Measure) -> Result<u64, String> {
         for reading in 1..=measure.readings {
-            // `emit` waits only for the worker's local queue, never for the handler on the control node.
+            // This waits for the worker's own inbox, never for the handler on the other side.
             cx.emit(reading).await.map_err(|error| error.to_string())?;
         }
         if measure.then_wait {
-            // Wait until the task is stopped or the worker goes away.
+            // Until it is told to stop, or its worker goes.
             cx.recv().await;
         }
         Ok(measure.readings)
     }
 }
 
-/// An event, gap or task result that the event handler passes to `main`.
+/// What the handler hears, told to the program.
 enum Heard {
     Reading(u64),
     Gap(RangeInclusive<u64>),
     Ended(Result<u64, TaskError<String>>),
 }
 
-/// The event handler on the control node. It blocks while `gate` is closed, like a handler whose database is
-/// down.
+/// The control node's half. It handles nothing while its gate is closed, as one would whose database is away.
 struct Logbook {
     gate: watch::Receiver<bool>,
     heard: mpsc::Sender<Heard>,
@@ -83,7 +81,7 @@ struct Logbook {
 
 impl Logbook {
     async fn note(&self, heard: Heard) {
-        // These fail only when the program is exiting.
+        // An error says that the program has ended.
         let _ = self.gate.clone().wait_for(|open| *open).await;
         let _ = self.heard.send(heard).await;
     }
@@ -119,46 +117,39 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .await?;
     let worker = worker(&control, &secret).await?;
 
-    println!("the handler is blocked, but the task emits {READINGS} readings and finishes");
+    println!("the handler is held up; the task emits {READINGS} readings and ends all the same");
     let measure = Measure { readings: READINGS, then_wait: false };
     let emitted = control.worker(worker.id()).start::<Thermometer>(measure).await?.output().await?;
-    println!("the handler resumes");
+    println!("the handler goes on");
     open_gate.send_replace(true);
     let (handled, missing, end) = follow(&mut heard).await?;
     println!("  {handled} handled + {missing} missing = {emitted} emitted");
-    assert_eq!(handled + missing, emitted, "each reading should be handled or in exactly one gap");
-    assert!(missing > 0, "the outbox should have overflowed");
-    assert_eq!(end, Ok(emitted), "the task's result should never be evicted");
+    assert_eq!(handled + missing, emitted, "each reading is handled, or lies in one gap");
+    assert!(missing > 0, "the outbox was too small for all");
+    assert_eq!(end, Ok(emitted), "the end of a task is never pushed out");
 
-    println!("\na task emits 3 readings and waits; its worker is killed and restarts");
+    println!("\na task emits 3 readings and waits; its worker is killed and starts again");
     let measure = Measure { readings: 3, then_wait: true };
     let task = control.worker(worker.id()).start::<Thermometer>(measure).await?;
     for reading in 1..=3 {
         let came = timeout(PATIENCE, heard.recv()).await?;
-        assert!(
-            matches!(came, Some(Heard::Reading(number)) if number == reading),
-            "readings should arrive in order"
-        );
+        assert!(matches!(came, Some(Heard::Reading(number)) if number == reading), "readings come in order");
         println!("  reading {reading}");
     }
-    // Dropping the worker simulates a crash: the task gets no stop signal and produces no result.
+    // Dropped instead of shut down: the task is not told, and does not end.
     drop(worker);
     let worker = self::worker(&control, &secret).await?;
     let (handled, missing, end) = follow(&mut heard).await?;
-    assert_eq!((handled, missing), (0, u64::MAX - 3), "the gap after a crash should have no upper bound");
-    assert_eq!(end, Err(TaskError::Lost), "the task should be lost when its worker restarts");
-    assert_eq!(
-        task.output().await,
-        Err(TaskError::Lost),
-        "the caller should see the same result as the handler"
-    );
+    assert_eq!((handled, missing), (0, u64::MAX - 3), "what the killed worker still had, nobody knows");
+    assert_eq!(end, Err(TaskError::Lost), "the task has ended with its worker's boot");
+    assert_eq!(task.output().await, Err(TaskError::Lost), "who waits for the output hears the same");
 
     worker.shutdown().await;
     control.shutdown().await;
     Ok(())
 }
 
-/// Starts the worker with an outbox that is too small for all readings.
+/// Starts the worker, with an outbox that is too small.
 async fn worker(control: &Control, secret: &Secret) -> Result<Worker, Box<dyn Error>> {
     let mut config = Config::default();
     config.jobs.outbox_bytes_max = OUTBOX_BYTES_MAX;
@@ -173,8 +164,7 @@ async fn worker(control: &Control, secret: &Secret) -> Result<Worker, Box<dyn Er
     Ok(worker)
 }
 
-/// Prints one task's events until it ends. Returns the numbers of handled and missing events, and the task's
-/// result.
+/// Prints what the handler hears of one task, and counts what was handled and what is missing.
 async fn follow(
     heard: &mut mpsc::Receiver<Heard>,
 ) -> Result<(u64, u64, Result<u64, TaskError<String>>), Box<dyn Error>> {
@@ -193,7 +183,7 @@ async fn follow(
         match came {
             Heard::Reading(_) => {}
             Heard::Gap(gap) if *gap.end() == u64::MAX => {
-                println!("  gap from {} with no known end", gap.start());
+                println!("  gap from {} to an end that nobody knows", gap.start());
                 missing += gap.end() - gap.start() + 1;
             }
             Heard::Gap(gap) => {
@@ -210,7 +200,7 @@ async fn follow(
 }
 
 #[test]
-#[ignore = "run in a separate process by `released_examples_still_work`"]
+#[ignore = "`released` runs it in a process of its own"]
 fn program() -> Result<(), Box<dyn Error>> {
     main()
 }

@@ -1,5 +1,5 @@
-//! Handover of an event handler's state. A control node leaves while a task emits events, and another control
-//! node continues from the same state, with no event lost or repeated.
+//! State that travels: a control node leaves while events flow, and another one goes on with the handler's state where it
+//! was, without a gap and without a repeat.
 //!
 //! ```text
 //! cargo run -p examples --bin handover
@@ -17,17 +17,17 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tracing_subscriber::filter::LevelFilter;
 
-/// The number of parcels that the worker weighs.
+/// How many parcels the worker weighs, and how long each takes.
 const PARCELS: u64 = 600;
 const PARCEL_TIME: Duration = Duration::from_millis(5);
 
-/// The number of parcels after which the worker's owner leaves.
+/// After how many parcels the owner leaves.
 const LEAVE_AFTER: u64 = 150;
 
 /// How long the program waits for the next event.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// A job class whose task weighs parcels.
+/// The contract of a scale.
 struct Scale;
 
 impl JobClass for Scale {
@@ -43,7 +43,7 @@ impl JobClass for Scale {
     type Error = String;
 }
 
-/// The worker-side handler of [`Scale`]. It emits the weight of each parcel and returns the total.
+/// The worker's half: it tells the weight of each parcel, and in the end that of all.
 struct Weigher;
 
 impl JobHandler<Scale> for Weigher {
@@ -58,14 +58,14 @@ impl JobHandler<Scale> for Weigher {
     }
 }
 
-/// The event handler's state for each task. A handover moves it to the worker's new owner.
+/// What the handler keeps for each task. It goes with the worker's proxy to another control node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Tally {
     count: u64,
     sum: u64,
 }
 
-/// A record of one handled event: the control node, the sequence number, and the state afterwards.
+/// One thing that was handled: on which control node, its number, and the state after it.
 #[derive(Clone, Copy)]
 struct Handled {
     on: &'static str,
@@ -74,7 +74,7 @@ struct Handled {
     ended: bool,
 }
 
-/// The event handler that runs on each control node.
+/// The control node's half.
 struct Clerk {
     on: &'static str,
     handled: mpsc::Sender<Handled>,
@@ -82,7 +82,7 @@ struct Clerk {
 
 impl Clerk {
     async fn tell(&self, sequence: u64, tally: Tally, ended: bool) {
-        // Sending fails only when the program is exiting.
+        // An error says that the program has ended.
         let _ = self.handled.send(Handled { on: self.on, sequence, tally, ended }).await;
     }
 }
@@ -117,14 +117,14 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .start()
         .await?;
     worker.wait_for(NodeStatus::Ready).await;
-    let owner = worker.owner().ok_or("the ready worker has no owner")?;
+    let owner = worker.owner().ok_or("a ready worker has an owner")?;
     let (leaver, stayer) = if owner == *athens.id() { (athens, sparta) } else { (sparta, athens) };
 
     println!("{} owns the worker; the task is started on {}", leaver.id(), stayer.id());
     let task = stayer.worker(worker.id()).start::<Scale>(PARCELS).await?;
     let mut ledger = Ledger::default();
     while ledger.tally.count < LEAVE_AFTER {
-        ledger.enter(timeout(PATIENCE, handled.recv()).await?.ok_or("the event handlers have stopped")?);
+        ledger.enter(timeout(PATIENCE, handled.recv()).await?.ok_or("nobody handles events")?);
     }
     println!("after {} parcels {} begins to leave", ledger.tally.count, leaver.id());
     let leaving = tokio::spawn(async move {
@@ -133,49 +133,45 @@ async fn main() -> Result<(), Box<dyn Error>> {
         drained
     });
     while !ledger.ended {
-        ledger.enter(timeout(PATIENCE, handled.recv()).await?.ok_or("the event handlers have stopped")?);
+        ledger.enter(timeout(PATIENCE, handled.recv()).await?.ok_or("nobody handles events")?);
     }
     let drained = leaving.await?;
-    println!("{owner} handed over {} of {} workers", drained.moved, drained.total);
-    assert_eq!((drained.moved, drained.blocked.len()), (drained.total, 0), "nothing should block the drain");
+    println!("{owner} has given {} of {} workers away", drained.moved, drained.total);
+    assert_eq!((drained.moved, drained.blocked.len()), (drained.total, 0), "nothing was in the way");
     for (on, first, last) in &ledger.batches {
         println!("  handled on {on}: parcels {first} to {last}");
     }
     let Tally { count, sum } = ledger.tally;
-    println!("{} counted {count} parcels with a total weight of {sum}", stayer.id());
-    println!("the task returned a total weight of {}", task.output().await?);
-    assert_eq!(
-        (count, sum),
-        (PARCELS, task.output().await?),
-        "the handler's total should match the worker's"
-    );
+    println!("{} says: {count} parcels, {sum} in all", stayer.id());
+    println!("the task says: {} in all", task.output().await?);
+    assert_eq!((count, sum), (PARCELS, task.output().await?), "the handler has counted what the worker has");
     let owners: Vec<&str> = ledger.batches.iter().map(|(on, ..)| *on).collect();
-    assert_eq!(owners, [owner.as_str(), stayer.id().as_str()], "event handling should move exactly once");
+    assert_eq!(owners, [owner.as_str(), stayer.id().as_str()], "the events moved once, with the worker");
 
     worker.shutdown().await;
     stayer.shutdown().await;
     Ok(())
 }
 
-/// Records the handled events, and checks that none is repeated or missing.
+/// What was handled, in order; it takes nothing twice and lets nothing be left out.
 #[derive(Default)]
 struct Ledger {
     tally: Tally,
     ended: bool,
-    /// For each run of events handled on one control node: the node, and the first and last parcel.
+    /// Control node, first and last parcel.
     batches: Vec<(&'static str, u64, u64)>,
 }
 
 impl Ledger {
     fn enter(&mut self, handled: Handled) {
         let Handled { on, sequence, tally, ended } = handled;
-        assert_eq!(sequence, self.tally.count + 1, "no event should be missing or repeated");
+        assert_eq!(sequence, self.tally.count + 1, "no event is missing, and none comes twice");
         self.ended = ended;
         if ended {
-            assert_eq!(tally, self.tally, "`ended` should see the state after the last event");
+            assert_eq!(tally, self.tally, "the end finds the state as the last event left it");
             return;
         }
-        assert_eq!(tally.count, sequence, "the state should include every earlier event");
+        assert_eq!(tally.count, sequence, "the state knows every event before this one");
         self.tally = tally;
         match self.batches.last_mut() {
             Some((same, _, last)) if *same == on => *last = sequence,
@@ -195,7 +191,7 @@ async fn control(
 }
 
 #[test]
-#[ignore = "run in a separate process by `released_examples_still_work`"]
+#[ignore = "`released` runs it in a process of its own"]
 fn program() -> Result<(), Box<dyn Error>> {
     main()
 }

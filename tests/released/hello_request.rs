@@ -1,5 +1,4 @@
-//! A cluster of two control nodes and two workers in one process. Any control node can send a request to any
-//! worker.
+//! A cluster of two control nodes and two workers in one process: any control node asks any worker.
 //!
 //! ```text
 //! cargo run -p examples --bin hello_request
@@ -14,7 +13,7 @@ use phalanx::{
 use serde::{Deserialize, Serialize};
 use tracing_subscriber::filter::LevelFilter;
 
-/// The job class, which defines the request and reply types.
+/// The contract: what can be asked, and what is answered.
 struct Greeting;
 
 #[derive(Serialize, Deserialize)]
@@ -35,7 +34,7 @@ impl JobClass for Greeting {
     type Error = Nothing;
 }
 
-/// The worker-side handler of [`Greeting`].
+/// The worker's half.
 struct Polite;
 
 impl JobHandler<Greeting> for Polite {
@@ -56,7 +55,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     let mut workers = Vec::new();
     for name in ["leonidas", "pericles"] {
-        // Workers get only the worker credential, which cannot be used to impersonate a control node.
+        // Workers get only their own part of the secret: with it nobody can pose as a control node.
         let worker = Worker::builder("hellas", secret.worker_credential())
             .id(name)
             .discover(StaticPeers::new([athens.local_addr(), sparta.local_addr()]))
@@ -84,7 +83,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let answer = athens.worker(&stranger).request::<Greeting>(Hello { from: "athens".into() }).await;
     match answer {
         Err(CallError::NotExecuted(Reason::NotFound)) => {
-            println!("athens asks xerxes: no such worker")
+            println!("athens asks xerxes: nobody knows such a worker")
         }
         other => println!("athens asks xerxes: {other:?}"),
     }
@@ -103,7 +102,7 @@ async fn control(name: &str, secret: &Secret, peers: StaticPeers) -> Result<Cont
 }
 
 #[test]
-#[ignore = "run in a separate process by `released_examples_still_work`"]
+#[ignore = "`released` runs it in a process of its own"]
 fn program() -> Result<(), Box<dyn Error>> {
     main()
 }

@@ -1,5 +1,5 @@
-//! A job that keeps three tasks running despite failures. A worker is killed, and then the control node that
-//! supervises the job leaves. Finally the job is scaled up and a new version is rolled out.
+//! A job: three tasks that are kept at three, whatever happens to the workers and control nodes. One worker is killed, then the
+//! control node that supervises the job; then the job is scaled, and a new version of it is rolled out.
 //!
 //! ```text
 //! cargo run -p examples --bin jobs
@@ -14,7 +14,7 @@ use phalanx::{
     Requirements, Secret, Signal, StaticPeers, SystemEntropy, TaskContext, UpdatePolicy, Worker,
 };
 
-/// A job class whose task runs until it is stopped.
+/// The contract: a kiosk that is open until it is told to stop.
 struct Kiosk;
 
 impl JobClass for Kiosk {
@@ -30,7 +30,7 @@ impl JobClass for Kiosk {
     type Error = String;
 }
 
-/// The worker-side handler of [`Kiosk`].
+/// The worker's half.
 struct Keeper;
 
 impl JobHandler<Kiosk> for Keeper {
@@ -45,10 +45,10 @@ impl JobHandler<Kiosk> for Keeper {
     }
 }
 
-/// How long the program waits for each step.
+/// How long the program waits for anything.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Waits until `count` tasks of the job are running, then prints the worker of each.
+/// Prints where the job runs, and returns when so many tasks of it do.
 async fn runs(control: &Control, name: &JobName, count: usize, what: &str) -> Result<(), Box<dyn Error>> {
     let running = async {
         loop {
@@ -65,9 +65,7 @@ async fn runs(control: &Control, name: &JobName, count: usize, what: &str) -> Re
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    let at = tokio::time::timeout(PATIENCE, running)
-        .await
-        .map_err(|_| format!("timed out waiting for: {what}"))?;
+    let at = tokio::time::timeout(PATIENCE, running).await.map_err(|_| format!("not {what}"))?;
     println!("{what}:");
     at.iter().for_each(|(instance, worker)| println!("    {instance} on {worker}"));
     Ok(())
@@ -104,14 +102,14 @@ async fn main() -> Result<(), Box<dyn Error>> {
     runs(&controls[2], &name, 3, "three kiosks are open").await?;
 
     drop(workers.remove(0));
-    runs(&controls[2], &name, 3, "ant is gone, and its kiosk has moved").await?;
+    runs(&controls[2], &name, 3, "ant is gone, and its kiosk is open elsewhere").await?;
 
     controls.remove(0).shutdown().await;
     drop(workers.remove(0));
-    runs(&controls[1], &name, 3, "athens and bee are gone, and the kiosks have moved").await?;
+    runs(&controls[1], &name, 3, "athens is gone, and bee with all it had").await?;
 
     controls[0].jobs().change(&name, |job| job.count = Count::Exactly(5)).await?;
-    runs(&controls[1], &name, 5, "the job is scaled to five kiosks").await?;
+    runs(&controls[1], &name, 5, "five are wanted").await?;
 
     let spec = JobSpec { count: Count::Exactly(5), body: postcard::to_stdvec("flowers")?.into(), ..spec };
     let applied = controls[1].jobs().apply(spec).await?;
@@ -127,8 +125,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, replaced).await.map_err(|_| "timed out waiting for the rolling update")?;
-    runs(&controls[1], &name, 5, "all kiosks sell flowers after the rolling update").await?;
+    tokio::time::timeout(PATIENCE, replaced).await.map_err(|_| "the flowers do not sell")?;
+    runs(&controls[1], &name, 5, "all of them sell flowers now, one after the other").await?;
 
     for control in controls {
         control.shutdown().await;
@@ -137,7 +135,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 }
 
 #[test]
-#[ignore = "run in a separate process by `released_examples_still_work`"]
+#[ignore = "`released` runs it in a process of its own"]
 fn program() -> Result<(), Box<dyn Error>> {
     main()
 }

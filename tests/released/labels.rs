@@ -1,4 +1,4 @@
-//! Worker labels: list workers from any control node, select them by label, and relabel a running worker.
+//! Workers with labels: list them on any control node, choose by label, and label one anew while it runs.
 //!
 //! ```text
 //! cargo run -p examples --bin labels
@@ -14,17 +14,17 @@ use phalanx::{
 use tokio::time::timeout;
 use tracing_subscriber::filter::LevelFilter;
 
-/// How long the program waits for an expected event.
+/// How long the program waits for an event that must come.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// The name and initial labels of each worker.
+/// What each worker is labelled with at its start.
 const CAMERAS: [(&str, &str); 3] = [
     ("cam-1", "camera;site=harbour;night, room;floor=1"),
     ("cam-2", "camera;site=harbour"),
     ("cam-3", "camera;site=station;night"),
 ];
 
-/// A job class whose request returns a picture.
+/// The contract of a camera.
 struct Camera;
 
 impl JobClass for Camera {
@@ -40,7 +40,7 @@ impl JobClass for Camera {
     type Error = Nothing;
 }
 
-/// The worker-side handler of [`Camera`].
+/// The worker's half.
 struct Lens;
 
 impl JobHandler<Camera> for Lens {
@@ -68,47 +68,37 @@ async fn main() -> Result<(), Box<dyn Error>> {
             .start()
             .await?;
         worker.wait_for(NodeStatus::Ready).await;
-        // The worker becomes ready just before its owner finds out. Listings come from the owner, so call
-        // through it first.
+        // The worker knows that it has an owner a moment before the owner does, and the owner is who lists it.
         assert_eq!(athens.worker(worker.id()).status().await?, NodeStatus::Ready);
         workers.push(worker);
     }
 
     println!("the cameras, as sparta lists them:");
     let before = cameras(&sparta).await;
-    assert_eq!(before.len(), CAMERAS.len(), "every camera should be listed");
+    assert_eq!(before.len(), CAMERAS.len(), "each camera is listed");
 
-    println!("\npictures from the harbour, requested on athens:");
+    println!("\npictures from the harbour, asked on athens:");
     let mut pictures = Vec::new();
     for camera in before.iter().filter(|node| at(node, "harbour")) {
         pictures.push(athens.worker(&camera.node).request::<Camera>(()).await?);
     }
     println!("  {}", pictures.join("\n  "));
-    assert_eq!(
-        pictures,
-        ["a picture by cam-1", "a picture by cam-2"],
-        "two cameras should be at the harbour"
-    );
+    assert_eq!(pictures, ["a picture by cam-1", "a picture by cam-2"], "two cameras are at the harbour");
 
-    // A worker's events are emitted on its owner. Change the labels through the other control node.
+    // Events of a worker are told where its proxy is; it is labelled through the other control node.
     let moved = &before[1];
     let (owner, other) = if moved.owner == *athens.id() { (&athens, &sparta) } else { (&sparta, &athens) };
     let mut events = owner.subscribe();
-    println!(
-        "\n{} moves to the station; {} changes its labels, {} hosts it:",
-        moved.node,
-        other.id(),
-        owner.id()
-    );
+    println!("\n{} moves to the station; {} says so, {} hosts it:", moved.node, other.id(), owner.id());
     let labels = "camera;site=station".parse()?;
     other.worker(&moved.node).set_labels(labels).await?;
     timeout(PATIENCE, labelled(&mut events, &moved.node)).await??;
-    println!("  event on {}: {} was relabeled", owner.id(), moved.node);
+    println!("  event on {}: {} is labelled anew", owner.id(), moved.node);
 
     println!("\nthe cameras, as {} lists them now:", other.id());
     let after = cameras(other).await;
     let at_station: Vec<bool> = after.iter().map(|node| at(node, "station")).collect();
-    assert_eq!(at_station, [false, true, true], "the listing should show the new labels");
+    assert_eq!(at_station, [false, true, true], "the list follows the event");
 
     for worker in &workers {
         worker.shutdown().await;
@@ -118,15 +108,15 @@ async fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Returns whether the node's labels have a `camera` item whose `site` key equals `site`.
+/// Whether a node is a camera at this site: `camera` is an item of its labels, `site` a key of the item.
 fn at(node: &NodeSummary, site: &str) -> bool {
     node.labels.item("camera").is_some_and(|camera| camera.value("site") == Some(site))
 }
 
-/// Prints and returns all nodes with a `camera` label, whichever control node hosts them.
+/// Lists every node that is labelled as a camera, whichever control node hosts it, and prints them.
 async fn cameras(control: &Control) -> Vec<NodeSummary> {
     let mut listed = control.nodes().await;
-    assert!(listed.silent.is_empty(), "every control node should respond");
+    assert!(listed.silent.is_empty(), "each control node answers");
     listed.nodes.retain(|node| node.labels.item("camera").is_some());
     for NodeSummary { node, owner, status, labels, .. } in &listed.nodes {
         println!("  {node:<6} {status:<6} hosted by {owner:<7} {labels}");
@@ -134,7 +124,7 @@ async fn cameras(control: &Control) -> Vec<NodeSummary> {
     listed.nodes
 }
 
-/// Waits for the event that reports a change to the labels of `camera`.
+/// Waits until a worker is labelled anew.
 async fn labelled(events: &mut ClusterEvents, camera: &NodeId) -> Result<(), Box<dyn Error>> {
     while let Some(event) = events.next().await {
         if matches!(&event, ClusterEvent::Labelled { worker } if worker == camera) {
@@ -150,7 +140,7 @@ async fn control(name: &str, secret: &Secret, peers: StaticPeers) -> Result<Cont
 }
 
 #[test]
-#[ignore = "run in a separate process by `released_examples_still_work`"]
+#[ignore = "`released` runs it in a process of its own"]
 fn program() -> Result<(), Box<dyn Error>> {
     main()
 }

@@ -25,7 +25,7 @@ const QUICK: [&str; 5] = ["custom_carrier", "events", "hello_request", "labels",
 
 /// Runs each example in its own process, because a logger can be installed only once per process.
 #[test]
-fn programs_go_on_to_work() {
+fn released_examples_still_work() {
     let this = std::env::current_exe().unwrap();
     let start = |name: &str| {
         let mut program = Command::new(&this);
@@ -35,7 +35,7 @@ fn programs_go_on_to_work() {
     let running = QUICK.map(|name| (name, start(name)));
     for (name, process) in running {
         let Output { status, stdout, stderr } = process.join().unwrap();
-        let said = [stdout, stderr].map(|text| String::from_utf8_lossy(&text).into_owned()).join("\n");
-        assert!(status.success() && said.contains("1 passed"), "{name}: {said}");
+        let output = [stdout, stderr].map(|text| String::from_utf8_lossy(&text).into_owned()).join("\n");
+        assert!(status.success() && output.contains("1 passed"), "{name}: {output}");
     }
 }

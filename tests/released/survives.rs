@@ -1,6 +1,5 @@
-//! Tests a job class under faults. Each seed simulates a cluster on one thread in virtual time. Nodes crash,
-//! are partitioned, pause and leave while parcels are booked. At the end, no parcel may be booked twice and
-//! no guarantee violated.
+//! A job class under faults: whole clusters in this one thread, in virtual time, each from a seed. Nodes crash, are cut off,
+//! stop and leave, while parcels are being booked; in the end none was booked twice, and each promise was kept.
 //!
 //! ```text
 //! cargo run -p examples --bin survives
@@ -18,13 +17,13 @@ use sim::{Class, Cluster, Faults, Report, properties};
 const CONTROLS: usize = 3;
 const WORKERS: usize = 2;
 
-/// How long faults are injected in each simulated cluster.
+/// How long things go wrong, in each of the clusters.
 const FAULT_TIME: Duration = Duration::from_secs(20);
 
-/// The seeds to run, unless the environment variable `PHALANX_SIM_SEED` selects one.
+/// The seeds, unless the environment names one.
 const SEEDS: std::ops::RangeInclusive<u64> = 1..=3;
 
-/// A job class whose request books the parcel with the given number.
+/// The contract: book the parcel of this number.
 struct Booking;
 
 impl JobClass for Booking {
@@ -40,7 +39,7 @@ impl JobClass for Booking {
     type Error = Nothing;
 }
 
-/// The number of times that each parcel was booked. It survives node crashes, like an external database.
+/// How often each parcel was booked. It outlives every node, as a database elsewhere does.
 #[derive(Clone, Default)]
 struct Book(Arc<Mutex<BTreeMap<u64, u32>>>);
 
@@ -54,17 +53,17 @@ impl Book {
     }
 }
 
-/// The worker-side handler.
+/// The worker's half.
 impl JobHandler<Booking> for Book {
     async fn request(&self, _: RequestContext, parcel: u64) -> Result<(), Nothing> {
         self.enter(parcel);
-        // Leave time for a crash between the side effect and the response.
+        // Time to crash between the effect and the answer.
         tokio::time::sleep(Duration::from_millis(20)).await;
         Ok(())
     }
 }
 
-/// The number of calls that ended with each outcome.
+/// What callers were told.
 #[derive(Clone, Default)]
 struct Told(Arc<Mutex<BTreeMap<&'static str, u32>>>);
 
@@ -84,7 +83,7 @@ fn main() {
     }
 }
 
-/// Simulates one cluster for the fault period and two more minutes.
+/// Runs one cluster through its faults, and two minutes longer.
 fn survive(seed: u64, book: &Book, told: &Told) -> Report {
     let classes = [Class::Crash, Class::LostDisk, Class::Partition, Class::Pause, Class::Loss, Class::Leave];
     let clerk = book.clone();
@@ -93,7 +92,7 @@ fn survive(seed: u64, book: &Book, told: &Told) -> Report {
         .workers(WORKERS)
         .faults(Faults::only(classes).episodes_per_minute(18.0))
         .fault_time(FAULT_TIME)
-        // Also run the simulator's own job class, which counts calls, tasks, events and transfers.
+        // The kit's own job class counts calls, tasks, events and transfers beside ours.
         .probed()
         .worker(move |builder, _| builder.job::<Booking>(clerk.clone()))
         .run_seed(seed, async |cluster| book_parcels(&cluster, book, told).await)
@@ -103,21 +102,20 @@ async fn book_parcels(cluster: &Cluster, book: &Book, told: &Told) {
     let mut parcel = 0;
     while cluster.elapsed() < FAULT_TIME {
         parcel += 1;
-        let worker: NodeId =
-            format!("worker-{}", parcel as usize % WORKERS + 1).parse().expect("the worker name is valid");
+        let worker: NodeId = format!("worker-{}", parcel as usize % WORKERS + 1).parse().expect("a name");
         let options = CallOptions { deadline: Duration::from_secs(3), ..CallOptions::default() };
         let asked = cluster.any_control().worker(&worker).with(options).request::<Booking>(parcel).await;
         match asked {
             Ok(()) => {
-                assert_eq!(book.times(parcel), 1, "parcel {parcel} should be booked once");
+                assert_eq!(book.times(parcel), 1, "parcel {parcel} is booked");
                 told.count("booked");
             }
             Err(CallError::NotExecuted(_)) => {
-                assert_eq!(book.times(parcel), 0, "parcel {parcel} should not be booked");
+                assert_eq!(book.times(parcel), 0, "parcel {parcel} is not booked");
                 told.count("not booked");
             }
             Err(_) => {
-                assert!(book.times(parcel) <= 1, "parcel {parcel} should be booked at most once");
+                assert!(book.times(parcel) <= 1, "parcel {parcel} is not booked twice");
                 told.count("in doubt");
             }
         }
@@ -136,25 +134,21 @@ fn show(report: &Report, told: &Told) {
     let counts = &report.counts;
     println!("  calls: {}, of which {} were answered", counts.calls, counts.calls_done);
     println!(
-        "  events: {}, of which {} were redelivered after a failure; gaps: {}",
+        "  events: {}, of which {} came again after a failure; gaps: {}",
         counts.events, counts.events_again, counts.gaps
     );
-    println!("  ownership grants: {}, of which {} were handovers", counts.grants, counts.handovers);
+    println!("  owners granted: {}, {} of them by a handover", counts.grants, counts.handovers);
     println!(
         "  {} datagrams in {} simulated seconds, hash {}",
         report.datagrams,
         report.simulated.as_secs(),
         &report.hash[..8]
     );
-    println!(
-        "  guarantees checked: {}, violated: {}\n",
-        properties::name::ALL.len(),
-        report.violations.len()
-    );
+    println!("  checked: {} promises, broken: {}\n", properties::name::ALL.len(), report.violations.len());
 }
 
 #[test]
-#[ignore = "run in a separate process by `released_examples_still_work`"]
+#[ignore = "`released` runs it in a process of its own"]
 fn program() {
     main();
 }

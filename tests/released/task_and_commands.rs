@@ -1,5 +1,4 @@
-//! A task that counts down on a worker. It reports progress, accepts commands, and receives a file on a
-//! separate stream.
+//! A task on a worker: it counts down, tells how far it is, takes commands, and gets a file on a stream of its own.
 //!
 //! ```text
 //! cargo run -p examples --bin task_and_commands
@@ -16,7 +15,7 @@ use phalanx::{
 use serde::{Deserialize, Serialize};
 use tracing_subscriber::filter::LevelFilter;
 
-/// A job class whose task counts down to a rocket launch.
+/// The contract of a launch.
 struct Launch;
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -45,12 +44,12 @@ impl JobClass for Launch {
     type Error = String;
 }
 
-/// The worker-side handler of [`Launch`]. The future that `task` returns is the running task.
+/// The worker's half: the future is the task.
 struct Pad;
 
 impl JobHandler<Launch> for Pad {
     async fn task(&self, cx: TaskContext<Launch>, from: u32) -> Result<String, String> {
-        let mut fuel = cx.transfer().await.ok_or("the worker is shutting down")?;
+        let mut fuel = cx.transfer().await.ok_or("the worker stops")?;
         let mut bytes = 0;
         while let Some(chunk) = fuel.next().await {
             bytes += chunk.map_err(|error| error.to_string())?.len() as u64;
@@ -85,7 +84,7 @@ impl JobHandler<Launch> for Pad {
     }
 }
 
-/// The event handler on the control node, which prints each event.
+/// The control node's half: what becomes of events.
 struct Board;
 
 impl EventHandler<Launch> for Board {
@@ -97,7 +96,7 @@ impl EventHandler<Launch> for Board {
     }
 
     async fn gap(&self, cx: &EventContext, _: &mut u32, missing: RangeInclusive<u64>) {
-        println!("  events {missing:?} of {} were lost", cx.worker);
+        println!("  events {missing:?} of {} did not fit", cx.worker);
     }
 
     async fn ended(&self, cx: &EventContext, seen: &mut u32, end: Result<String, TaskError<String>>) {
@@ -128,7 +127,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let task = control.worker(&pad).start::<Launch>(6).await?;
     let receipt = task.send_bytes(vec![7; 3 << 20]).await?;
     println!(
-        "sent {} bytes; the hash that the worker computed starts with {:02x?}",
+        "sent {} bytes; the worker's own hash of them begins with {:02x?}",
         receipt.bytes,
         &receipt.blake3[..4]
     );
@@ -152,7 +151,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 }
 
 #[test]
-#[ignore = "run in a separate process by `released_examples_still_work`"]
+#[ignore = "`released` runs it in a process of its own"]
 fn program() -> Result<(), Box<dyn Error>> {
     main()
 }

@@ -6,7 +6,7 @@ use phalanx::{
     BlockReason, Control, DrainOptions, EventContext, EventHandler, JobClass, JobHandler, NodeId, Nothing,
     TaskContext, TaskId,
 };
-use tests::{Ask, Cluster, Probe, Said, What, Work, soon};
+use tests::{Cluster, EntryKind, Probe, ProbeEvent, ProbeRequest, Work, soon};
 use tokio::sync::watch;
 
 /// A job class whose event handler blocks until a gate opens.
@@ -39,18 +39,18 @@ impl JobHandler<Gate> for Knock {
 /// The event handler of [`Gate`]. It records which control node got each event, and blocks while that node's
 /// gate is shut.
 #[derive(Clone)]
-struct Keeper {
+struct GateHandler {
     on: &'static str,
-    asked: watch::Sender<Vec<&'static str>>,
+    handled_on: watch::Sender<Vec<&'static str>>,
     shut: watch::Receiver<Option<&'static str>>,
 }
 
-impl EventHandler<Gate> for Keeper {
+impl EventHandler<Gate> for GateHandler {
     type State = u64;
 
     async fn event(&self, _: &EventContext, count: &mut u64, _: u64) {
         *count += 1;
-        self.asked.send_modify(|asked| asked.push(self.on));
+        self.handled_on.send_modify(|nodes| nodes.push(self.on));
         let _ = self.shut.clone().wait_for(|shut| *shut != Some(self.on)).await;
     }
 }
@@ -61,28 +61,30 @@ struct Gated {
     leaver: Control,
     stayer: String,
     task: TaskId,
-    asked: watch::Receiver<Vec<&'static str>>,
+    handled_on: watch::Receiver<Vec<&'static str>>,
     shut: watch::Sender<Option<&'static str>>,
 }
 
 async fn gated(controls: [&'static str; 2], worker: &str) -> Gated {
     let mut cluster = Cluster::start(&[], &[]).await;
-    let (asked_sender, asked) = watch::channel(Vec::new());
+    let (handled_sender, handled_on) = watch::channel(Vec::new());
     let (shut, shut_receiver) = watch::channel(None);
     for on in controls {
-        let keeper = Keeper { on, asked: asked_sender.clone(), shut: shut_receiver.clone() };
-        let builder = cluster.control_builder(on).expected_controls(2).events::<Gate>(keeper);
+        let handler = GateHandler { on, handled_on: handled_sender.clone(), shut: shut_receiver.clone() };
+        let builder = cluster.control_builder(on).expected_controls(2).events::<Gate>(handler);
         cluster.adopt_control(builder.start().await.unwrap());
     }
     cluster.control_nodes_formed().await;
     cluster.adopt_worker(cluster.worker_builder(worker).job::<Gate>(Knock).start().await.unwrap());
     cluster.formed().await;
-    let [owner, stayer] = cluster.both_ways(worker);
+    let [owner, stayer] = cluster.owner_and_non_owner(worker);
     shut.send_replace(controls.into_iter().find(|name| *name == owner));
     let task = cluster.through(&stayer, worker).start::<Gate>(1).await.unwrap().id().clone();
-    soon("the handler receives the event", asked.clone().wait_for(|asked| !asked.is_empty())).await.unwrap();
+    soon("the handler receives the event", handled_on.clone().wait_for(|handled_on| !handled_on.is_empty()))
+        .await
+        .unwrap();
     let leaver = cluster.take_control(&owner);
-    Gated { cluster, leaver, stayer, task, asked, shut }
+    Gated { cluster, leaver, stayer, task, handled_on, shut }
 }
 
 async fn hosted_by(cluster: &Cluster, control: &str) -> usize {
@@ -90,8 +92,8 @@ async fn hosted_by(cluster: &Cluster, control: &str) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_drain_names_the_handler_that_holds_it_up_and_ends_when_that_returns() {
-    let Gated { cluster, leaver, task, asked, shut, .. } = gated(["gate-c1", "gate-c2"], "gate-w").await;
+async fn drain_reports_blocking_handler_and_finishes_when_it_returns() {
+    let Gated { cluster, leaver, task, handled_on, shut, .. } = gated(["gate-c1", "gate-c2"], "gate-w").await;
     let drain = leaver.drain(DrainOptions::default()).await;
     let mut progress = drain.watch();
     let held_up = progress.wait_for(|progress| {
@@ -109,14 +111,15 @@ async fn a_drain_names_the_handler_that_holds_it_up_and_ends_when_that_returns()
     shut.send_replace(None);
     let done = soon("all workers are handed over", drain.finished()).await;
     assert_eq!((done.moved, done.left, done.released), (total, 0, 0), "{done:?}");
-    assert_eq!(asked.borrow().len(), 1, "the event should be handled once");
+    assert_eq!(handled_on.borrow().len(), 1, "the event should be handled once");
     soon("the drained node shuts down", leaver.shutdown()).await;
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_left_at_the_deadline_is_released_and_said_to_be_so() {
-    let Gated { cluster, leaver, stayer, task, asked, shut } = gated(["late-c1", "late-c2"], "late-w").await;
+async fn workers_left_at_drain_deadline_are_released_and_reported() {
+    let Gated { cluster, leaver, stayer, task, handled_on, shut } =
+        gated(["late-c1", "late-c2"], "late-w").await;
     let drain = leaver.drain(DrainOptions { deadline: Duration::from_secs(2) }).await;
     let done = soon("the drain deadline passes", drain.finished()).await;
     assert_eq!((done.released, done.left, done.moved), (1, 0, done.total - 1), "{done:?}");
@@ -124,8 +127,10 @@ async fn what_is_left_at_the_deadline_is_released_and_said_to_be_so() {
     let class = phalanx::ClassId { name: "gate".into(), version: 1 };
     assert_eq!(why, [("late-w", &BlockReason::Handler { task, class })]);
     // The event that the handler was processing is redelivered to the new owner.
-    let again = asked.clone();
-    soon("the new owner receives the event", again.clone().wait_for(|asked| asked.len() == 2)).await.unwrap();
+    let again = handled_on.clone();
+    soon("the new owner receives the event", again.clone().wait_for(|handled_on| handled_on.len() == 2))
+        .await
+        .unwrap();
     assert_eq!(again.borrow()[1], stayer);
     shut.send_replace(None);
     soon("the drained node shuts down", leaver.shutdown()).await;
@@ -133,7 +138,7 @@ async fn what_is_left_at_the_deadline_is_released_and_said_to_be_so() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_drained_node_hosts_nobody_and_can_be_asked_for_anything() {
+async fn drained_node_hosts_no_workers_but_forwards_calls() {
     let workers = ["drain-w1", "drain-w2", "drain-w3", "drain-w4"];
     let cluster = Cluster::start(&["drain-c1", "drain-c2"], &workers).await;
     let leaver = cluster.ring_owner(workers[0]);
@@ -151,17 +156,17 @@ async fn a_drained_node_hosts_nobody_and_can_be_asked_for_anything() {
     assert!(control.workers().await.iter().all(|info| info.hosted.is_none()));
     for worker in workers {
         let handle = control.worker(NodeId::new(worker).unwrap());
-        assert_eq!(handle.request::<Probe>(Ask::Echo(1, "on".into())).await.unwrap().text, "on");
+        assert_eq!(handle.request::<Probe>(ProbeRequest::Echo(1, "on".into())).await.unwrap().text, "on");
     }
     let seen = cluster.record.of(task.id()).len();
     for (entry, number) in cluster.record.wait_events(task.id(), seen + 10).await.iter().zip(1..) {
-        assert_eq!((entry.sequence, &entry.what), (number, &What::Event(Said::Number(number))));
+        assert_eq!((entry.sequence, &entry.what), (number, &EntryKind::Event(ProbeEvent::Number(number))));
     }
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn workers_that_nobody_can_take_stay_and_are_not_waited_for() {
+async fn drain_without_receiver_finishes_and_keeps_workers() {
     let cluster = Cluster::start(&["lone-c1"], &["lone-w1"]).await;
     let control = cluster.control("lone-c1");
     let drain = control.drain(DrainOptions::default()).await;

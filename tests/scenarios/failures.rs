@@ -4,57 +4,57 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use phalanx::{CallError, ClusterEvent, Config, NodeStatus, Reason, TaskError};
-use tests::{Ask, Cluster, Knob, Oops, Probe, What, Work, shared, soon};
+use tests::{Cluster, EntryKind, Probe, ProbeCommand, ProbeError, ProbeRequest, Work, shared, soon};
 use tokio::time::Instant;
 
 const WORKER: &str = "shared-w2";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_panic_in_a_request_ends_that_request_only() {
+async fn panic_in_request_ends_only_that_request() {
     let ledger = &shared().ledger;
-    for control in shared().both_ways(WORKER) {
+    for control in shared().owner_and_non_owner(WORKER) {
         let worker = shared().through(&control, WORKER);
         let task = worker.start::<Probe>(Work::Listen).await.unwrap();
         let number = ledger.number();
         let neighbour = tokio::spawn({
             let worker = worker.clone();
-            async move { worker.request::<Probe>(Ask::Hang(number)).await }
+            async move { worker.request::<Probe>(ProbeRequest::Hang(number)).await }
         });
         ledger.wait_begun(number).await;
 
-        let answer = worker.request::<Probe>(Ask::Panic("injected request panic".into())).await;
+        let answer = worker.request::<Probe>(ProbeRequest::Panic("injected request panic".into())).await;
         assert_eq!(answer, Err(CallError::Aborted(Reason::Panicked("injected request panic".into()))));
 
-        assert_eq!(task.command(Knob::Note(7)).await, Ok(1));
-        let echo = worker.request::<Probe>(Ask::Echo(ledger.number(), "well".into())).await.unwrap();
+        assert_eq!(task.command(ProbeCommand::Note(7)).await, Ok(1));
+        let echo = worker.request::<Probe>(ProbeRequest::Echo(ledger.number(), "well".into())).await.unwrap();
         assert_eq!(echo.text, "well");
         assert!(!ledger.was_dropped(number) && !neighbour.is_finished());
         assert_eq!(shared().worker(WORKER).status(), NodeStatus::Ready);
         neighbour.abort();
-        assert_eq!(task.command(Knob::Finish).await, Ok(0));
+        assert_eq!(task.command(ProbeCommand::Finish).await, Ok(0));
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_panic_or_an_error_in_a_task_ends_that_task_only() {
+async fn panic_or_error_in_task_ends_only_that_task() {
     let record = &shared().record;
-    for control in shared().both_ways(WORKER) {
+    for control in shared().owner_and_non_owner(WORKER) {
         let worker = shared().through(&control, WORKER);
         let neighbour = worker.start::<Probe>(Work::Listen).await.unwrap();
         let task = worker.start::<Probe>(Work::Panic("injected task panic".into())).await.unwrap();
         let end = Err(TaskError::Aborted(Reason::Panicked("injected task panic".into())));
         assert_eq!(soon("the panicked task ends", task.output()).await, end);
         let entries = record.wait_ended(task.id()).await;
-        assert_eq!(entries.iter().map(|seen| seen.what.clone()).collect::<Vec<_>>(), [What::Ended(end)]);
+        assert_eq!(entries.iter().map(|seen| seen.what.clone()).collect::<Vec<_>>(), [EntryKind::Ended(end)]);
 
         let task = worker.start::<Probe>(Work::Fail("no".into())).await.unwrap();
-        let end = Err(TaskError::Failed(Oops("no".into())));
+        let end = Err(TaskError::Failed(ProbeError("no".into())));
         assert_eq!(soon("the failed task ends", task.output()).await, end);
-        let late = task.command(Knob::Note(1)).await.unwrap_err();
+        let late = task.command(ProbeCommand::Note(1)).await.unwrap_err();
         assert!(matches!(late.reason(), Some(Reason::TaskEnded | Reason::NoSuchTask)), "{late:?}");
 
-        assert_eq!(neighbour.command(Knob::Note(7)).await, Ok(1));
-        assert_eq!(neighbour.command(Knob::Finish).await, Ok(0));
+        assert_eq!(neighbour.command(ProbeCommand::Note(7)).await, Ok(1));
+        assert_eq!(neighbour.command(ProbeCommand::Finish).await, Ok(0));
         assert_eq!(soon("the other task ends", neighbour.output()).await, Ok("7".into()));
     }
 }
@@ -64,7 +64,7 @@ const BLOCKED: Duration = Duration::from_secs(3);
 const SILENCE_MAX: Duration = Duration::from_millis(1_750);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn handlers_that_block_every_thread_they_have_delay_no_heartbeat() {
+async fn blocking_handlers_do_not_delay_heartbeats() {
     let mut config = Config::default();
     config.jobs.beat_interval = Duration::from_millis(250);
     config.jobs.silence_max = SILENCE_MAX;
@@ -79,7 +79,7 @@ async fn handlers_that_block_every_thread_they_have_delay_no_heartbeat() {
             let handle = cluster.through("block-c2", worker);
             let milliseconds = u64::try_from(BLOCKED.as_millis()).unwrap();
             blocked.push(tokio::spawn(async move {
-                handle.request::<Probe>(Ask::Block(number, milliseconds)).await
+                handle.request::<Probe>(ProbeRequest::Block(number, milliseconds)).await
             }));
             cluster.ledger.wait_begun(number).await;
         }
@@ -87,8 +87,10 @@ async fn handlers_that_block_every_thread_they_have_delay_no_heartbeat() {
     let since = Instant::now();
     for (control, number) in [("block-c1", 500), ("block-c2", 501)] {
         for worker in ["block-w2", "block-c2"] {
-            let answer =
-                cluster.through(control, worker).request::<Probe>(Ask::Echo(number, "on".into())).await;
+            let answer = cluster
+                .through(control, worker)
+                .request::<Probe>(ProbeRequest::Echo(number, "on".into()))
+                .await;
             assert_eq!(answer.unwrap().text, "on");
         }
     }

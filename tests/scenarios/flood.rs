@@ -48,7 +48,7 @@ async fn first_packets() -> Vec<Vec<u8>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn ten_thousand_bad_joins_a_second_from_one_address_disturb_no_member_and_keep_no_other_one_out() {
+async fn join_flood_from_one_address_does_not_affect_other_nodes() {
     let mut cluster = Cluster::start(&["flood-c1"], &["flood-w1"]).await;
     let packets = first_packets().await;
     let target = cluster.addresses()[0];

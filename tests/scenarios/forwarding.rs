@@ -3,7 +3,7 @@
 
 use futures_util::future::join_all;
 use phalanx::{CallError, Control, NodeId, Reason, Worker};
-use tests::{Answer, Ask, Probe, shared, soon};
+use tests::{Probe, ProbeReply, ProbeRequest, shared, soon};
 
 fn names() -> (Vec<NodeId>, Vec<NodeId>) {
     let controls: Vec<NodeId> = shared().controls().map(Control::id).cloned().collect();
@@ -13,25 +13,27 @@ fn names() -> (Vec<NodeId>, Vec<NodeId>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn any_control_node_asks_any_worker() {
+async fn any_control_node_can_call_any_worker() {
     let (controls, workers) = names();
     assert_eq!((controls.len(), workers.len()), (3, 7));
     for control in &controls {
         for worker in &workers {
             let number = shared().ledger.number();
-            let ask = Ask::Echo(number, format!("{control} asks"));
+            let ask = ProbeRequest::Echo(number, format!("{control} asks"));
             let answer = shared().through(control.as_str(), worker.as_str()).request::<Probe>(ask).await;
-            assert_eq!(answer, Ok(Answer { worker: worker.clone(), text: format!("{control} asks") }));
+            assert_eq!(answer, Ok(ProbeReply { worker: worker.clone(), text: format!("{control} asks") }));
             assert_eq!(shared().ledger.begun(number), 1);
         }
-        let nobody =
-            shared().through(control.as_str(), "nobody").request::<Probe>(Ask::Fail("no".into())).await;
-        assert_eq!(nobody, Err(CallError::NotExecuted(Reason::NotFound)));
+        let unknown = shared()
+            .through(control.as_str(), "nobody")
+            .request::<Probe>(ProbeRequest::Fail("no".into()))
+            .await;
+        assert_eq!(unknown, Err(CallError::NotExecuted(Reason::NotFound)));
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn many_calls_at_once_each_get_their_own_answer() {
+async fn concurrent_calls_get_their_own_responses() {
     let (controls, workers) = names();
     // A linear congruential generator (Knuth, MMIX). Any distribution will do, and this needs no external
     // seed.
@@ -45,8 +47,8 @@ async fn many_calls_at_once_each_get_their_own_answer() {
         let number = shared().ledger.number();
         let handle = shared().through(control.as_str(), worker.as_str());
         async move {
-            let answer = handle.request::<Probe>(Ask::Echo(number, format!("call {number}"))).await;
-            assert_eq!(answer, Ok(Answer { worker: worker.clone(), text: format!("call {number}") }));
+            let answer = handle.request::<Probe>(ProbeRequest::Echo(number, format!("call {number}"))).await;
+            assert_eq!(answer, Ok(ProbeReply { worker: worker.clone(), text: format!("call {number}") }));
             assert_eq!(shared().ledger.begun(number), 1);
         }
     });

@@ -16,7 +16,7 @@ struct Order {
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
-enum Trouble {
+enum SaleError {
     SoldOut { left: u32 },
 }
 
@@ -29,8 +29,8 @@ mod elsewhere {
 }
 
 fn functions(ran: &Arc<AtomicU64>) -> Functions {
-    let sell = async |order: Order| -> Result<String, Trouble> {
-        if order.count > 3 { Err(Trouble::SoldOut { left: 3 }) } else { Ok(format!("{} sold", order.item)) }
+    let sell = async |order: Order| -> Result<String, SaleError> {
+        if order.count > 3 { Err(SaleError::SoldOut { left: 3 }) } else { Ok(format!("{} sold", order.item)) }
     };
     let ran = ran.clone();
     let count = move |step: u64| {
@@ -50,20 +50,20 @@ async fn functions_are_called_by_name_with_their_types() {
     let builder = cluster.worker_builder("fn-w").job::<FunctionCalls>(functions(&ran));
     cluster.adopt_worker(builder.start().await.unwrap());
     cluster.settled().await;
-    for control in cluster.both_ways("fn-w") {
+    for control in cluster.owner_and_non_owner("fn-w") {
         let client = FunctionsClient::new(cluster.through(&control, "fn-w"));
         let order = |count| Order { item: "lamp".into(), count };
-        let sold = client.call::<_, String, Trouble>("sell", &order(2)).await;
+        let sold = client.call::<_, String, SaleError>("sell", &order(2)).await;
         assert_eq!(sold, Ok("lamp sold".to_owned()));
-        let sold = client.call::<_, String, Trouble>("sell", &order(4)).await;
-        assert_eq!(sold, Err(FunctionError::Failed(Trouble::SoldOut { left: 3 })));
-        let none = client.call::<_, String, Trouble>("buy", &order(4)).await;
+        let sold = client.call::<_, String, SaleError>("sell", &order(4)).await;
+        assert_eq!(sold, Err(FunctionError::Failed(SaleError::SoldOut { left: 3 })));
+        let none = client.call::<_, String, SaleError>("buy", &order(4)).await;
         assert_eq!(none, Err(FunctionError::NoSuchFunction));
-        let wrong = client.call::<_, String, Trouble>("sell", "lamp").await.unwrap_err();
+        let wrong = client.call::<_, String, SaleError>("sell", "lamp").await.unwrap_err();
         assert!(matches!(&wrong, FunctionError::OtherSignature { theirs, .. } if theirs.argument == "Order"));
         assert!(wrong.to_string().contains("(Order) -> Result<String, SaleError>"), "{wrong}");
         // A type with the same name but different fields fails to decode.
-        let wrong = client.call::<_, String, Trouble>("sell", &elsewhere::Order { item: 200 }).await;
+        let wrong = client.call::<_, String, SaleError>("sell", &elsewhere::Order { item: 200 }).await;
         assert_eq!(wrong, Err(FunctionError::Argument));
 
         let tripped = client.call::<_, (), ()>("trip", "over the cable").await;
@@ -77,20 +77,21 @@ async fn functions_are_called_by_name_with_their_types() {
         let listed = client.list().await.unwrap();
         let names: Vec<&str> = listed.iter().map(|function| function.name.as_str()).collect();
         assert_eq!(names, ["count", "hang", "sell", "trip"]);
-        assert_eq!(listed[2].signature, Signature::of::<Order, String, Trouble>());
+        assert_eq!(listed[2].signature, Signature::of::<Order, String, SaleError>());
     }
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn functions_run_in_the_background_as_tasks() {
+async fn functions_run_as_background_tasks() {
     let mut cluster = Cluster::start(&["fnt-c1", "fnt-c2"], &[]).await;
     let ran = Arc::new(AtomicU64::new(0));
     let builder = cluster.worker_builder("fnt-w").job::<FunctionCalls>(functions(&ran));
     cluster.adopt_worker(builder.start().await.unwrap());
     cluster.settled().await;
-    let [one, other] =
-        cluster.both_ways("fnt-w").map(|control| FunctionsClient::new(cluster.through(&control, "fnt-w")));
+    let [one, other] = cluster
+        .owner_and_non_owner("fnt-w")
+        .map(|control| FunctionsClient::new(cluster.through(&control, "fnt-w")));
     let task = one.start::<_, u64, ()>("count", &5_u64).await.unwrap();
     assert_eq!(soon("the task ends", task.output()).await, Ok(5));
     assert_eq!(soon("the result is still available", task.clone().output()).await, Ok(5));

@@ -73,7 +73,7 @@ async fn settled(cluster: &Cluster, count: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_job_is_scaled_stopped_started_and_removed_from_any_control_node() {
+async fn job_is_scaled_stopped_started_and_removed_from_any_control_node() {
     let cluster = cluster(&["jobs-c1", "jobs-c2"], &["jobs-w1", "jobs-w2"]).await;
     let [one, other] = ["jobs-c1", "jobs-c2"].map(|control| cluster.control(control).jobs());
     let applied = one.apply(spec(Count::Exactly(3), &Work::Listen)).await.unwrap();
@@ -107,7 +107,7 @@ async fn a_job_is_scaled_stopped_started_and_removed_from_any_control_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_ends_is_started_again_and_gives_up_in_the_end() {
+async fn failing_task_is_restarted_up_to_limit() {
     let cluster = cluster(&["fail-c1"], &["fail-w1"]).await;
     let jobs = cluster.control("fail-c1").jobs();
     let mut failing = spec(Count::Exactly(1), &Work::Panic("injected job panic".into()));
@@ -130,7 +130,7 @@ async fn what_ends_is_started_again_and_gives_up_in_the_end() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lost_worker_and_a_lost_control_node_cost_a_job_nothing() {
+async fn job_survives_loss_of_workers_and_control_nodes() {
     let controls = ["crash-c1", "crash-c2", "crash-c3"];
     let mut cluster = cluster(&controls, &["crash-w1", "crash-w2", "crash-w3"]).await;
     cluster.control("crash-c1").jobs().apply(spec(Count::Exactly(3), &Work::Listen)).await.unwrap();
@@ -166,7 +166,7 @@ async fn a_lost_worker_and_a_lost_control_node_cost_a_job_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_version_is_rolled_out_one_by_one_and_one_on_each_node_follows_the_nodes() {
+async fn per_node_job_follows_new_workers_and_updates_one_at_a_time() {
     let mut cluster = cluster(&["roll-c1"], &["roll-w1", "roll-w2"]).await;
     let jobs = cluster.control("roll-c1").jobs();
     jobs.apply(spec(Count::PerNode, &Work::Listen)).await.unwrap();
@@ -209,7 +209,7 @@ fn check_no_gap(events: &mut ClusterEvents) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn workers_that_are_drained_in_turn_cost_a_job_no_moment() {
+async fn draining_workers_in_turn_causes_no_downtime() {
     let workers = ["move-w1", "move-w2", "move-w3"];
     let cluster = cluster(&["move-c1"], &workers).await;
     let control = cluster.control("move-c1");
@@ -244,15 +244,15 @@ async fn workers_that_are_drained_in_turn_cost_a_job_no_moment() {
 
 /// After all nodes have stopped, the store of any control node is enough to restore the jobs.
 #[tokio::test(flavor = "multi_thread")]
-async fn jobs_outlive_a_stop_of_the_whole_cluster() {
+async fn jobs_survive_full_cluster_restart() {
     use phalanx::{Environment, FileStore};
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let secret = phalanx::Secret::generate(&phalanx::SystemEntropy::new());
     let start = async || {
-        let store = FileStore::open(folder.path().join("store")).unwrap();
+        let store = FileStore::open(directory.path().join("store")).unwrap();
         let environment = Environment::real().unwrap().with_store(store);
         let builder = Control::builder("jobs", &secret).id("store-c1").listen("127.0.0.1:0");
-        builder.environment(environment).job::<Probe>(tests::Prober::default()).start().await.unwrap()
+        builder.environment(environment).job::<Probe>(tests::ProbeHandler::default()).start().await.unwrap()
     };
     let control = start().await;
     let mut anywhere = spec(Count::Exactly(2), &Work::Listen);

@@ -6,12 +6,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use futures_util::FutureExt;
 use phalanx::{CallError, ClusterEvent, Control, NodeId, NodeStatus, Reason, TaskHandle};
-use tests::{Ask, Cluster, Knob, Probe, Said, Seen, What, Work, soon, until};
+use tests::{
+    Cluster, EntryKind, Probe, ProbeCommand, ProbeEvent, ProbeRequest, RecordEntry, Work, soon, until,
+};
 use tokio::task::JoinHandle;
 
 /// Spawns a task that calls all `workers` through `control` in a loop until `end` is set. It returns the
 /// number of successful calls, and the reasons for those that were not executed.
-fn ask_on(
+fn spawn_caller(
     control: Control,
     workers: Vec<NodeId>,
     end: Arc<AtomicBool>,
@@ -22,7 +24,7 @@ fn ask_on(
         while !end.load(Ordering::Relaxed) {
             for worker in &workers {
                 let number = numbers.fetch_add(1, Ordering::Relaxed);
-                match control.worker(worker).request::<Probe>(Ask::Echo(number, "on".into())).await {
+                match control.worker(worker).request::<Probe>(ProbeRequest::Echo(number, "on".into())).await {
                     Ok(answer) => {
                         assert_eq!(answer.worker, *worker);
                         answered += 1;
@@ -39,10 +41,13 @@ fn ask_on(
 }
 
 /// Asserts that every event was handled exactly once and in order, on whichever control node.
-fn assert_each_once(entries: &[Seen]) {
+fn assert_each_once(entries: &[RecordEntry]) {
     for (seen, number) in entries.iter().zip(1..) {
         assert_eq!((seen.sequence, seen.before), (number, number - 1), "{seen:?}");
-        assert!(matches!(&seen.what, What::Event(Said::Number(said)) if *said == number), "{seen:?}");
+        assert!(
+            matches!(&seen.what, EntryKind::Event(ProbeEvent::Number(emitted)) if *emitted == number),
+            "{seen:?}"
+        );
     }
 }
 
@@ -62,16 +67,16 @@ async fn finish_each(cluster: &Cluster, tasks: &[TaskHandle<Probe>]) {
     for task in tasks {
         let so_far = cluster.record.of(task.id()).len();
         cluster.record.wait_events(task.id(), so_far + 5).await;
-        task.command(Knob::Finish).await.unwrap();
+        task.command(ProbeCommand::Finish).await.unwrap();
         soon("the task ends", task.output()).await.unwrap();
         let mut entries = cluster.record.wait_ended(task.id()).await;
-        assert!(matches!(entries.pop().unwrap().what, What::Ended(Ok(_))));
+        assert!(matches!(entries.pop().unwrap().what, EntryKind::Ended(Ok(_))));
         assert_each_once(&entries);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_control_node_that_joins_takes_its_share_and_no_event_is_lost_or_seen_twice() {
+async fn joining_control_node_takes_its_share_without_lost_or_repeated_events() {
     let workers = ["join-w1", "join-w2", "join-w3", "join-w4", "join-w5", "join-w6"];
     let mut cluster = Cluster::start(&["join-c1", "join-c2"], &workers).await;
     let tasks = tick_on_each(&cluster, "join-c1", &workers).await;
@@ -80,7 +85,7 @@ async fn a_control_node_that_joins_takes_its_share_and_no_event_is_lost_or_seen_
     let names: Vec<NodeId> = workers.iter().map(|name| name.parse().unwrap()).collect();
     let calls: Vec<_> = cluster
         .controls()
-        .map(|control| ask_on(control.clone(), names.clone(), end.clone(), numbers.clone()))
+        .map(|control| spawn_caller(control.clone(), names.clone(), end.clone(), numbers.clone()))
         .collect();
 
     cluster.add_control("join-c3").await;
@@ -88,7 +93,7 @@ async fn a_control_node_that_joins_takes_its_share_and_no_event_is_lost_or_seen_
     let moved: Vec<&str> =
         workers.into_iter().filter(|worker| cluster.ring_owner(worker) == "join-c3").collect();
     assert!(!moved.is_empty(), "the names should make some workers move");
-    let at_the_new_one = |seen: &[Seen]| seen.iter().any(|seen| seen.control == "join-c3");
+    let at_the_new_one = |seen: &[RecordEntry]| seen.iter().any(|seen| seen.control == "join-c3");
     for (task, worker) in tasks.iter().zip(workers).filter(|(_, worker)| moved.contains(worker)) {
         cluster
             .record
@@ -107,14 +112,14 @@ async fn a_control_node_that_joins_takes_its_share_and_no_event_is_lost_or_seen_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_control_node_that_leaves_hands_everything_over_before_it_goes() {
+async fn leaving_control_node_hands_over_all_workers_first() {
     let workers = ["leave-w1", "leave-w2", "leave-w3"];
     let mut cluster = Cluster::start(&["leave-c1", "leave-c2"], &workers).await;
     let leaver = cluster.ring_owner(workers[0]);
-    let stayer = cluster.bystander(workers[0]);
+    let stayer = cluster.non_owner(workers[0]);
     let tasks = tick_on_each(&cluster, &stayer, &workers).await;
     let left = cluster.take_control(&leaver);
-    let mut heard = [left.subscribe(), cluster.control(&stayer).subscribe()];
+    let mut subscriptions = [left.subscribe(), cluster.control(&stayer).subscribe()];
     soon("the control node shuts down", left.shutdown()).await;
     soon("the control node reports that it has stopped", left.stopped()).await;
     drop(left);
@@ -124,9 +129,13 @@ async fn a_control_node_that_leaves_hands_everything_over_before_it_goes() {
             stayer,
             "{worker} should have moved already"
         );
-        cluster.through(&stayer, worker).request::<Probe>(Ask::Echo(0, "there".into())).await.unwrap();
+        cluster
+            .through(&stayer, worker)
+            .request::<Probe>(ProbeRequest::Echo(0, "there".into()))
+            .await
+            .unwrap();
     }
-    for events in &mut heard {
+    for events in &mut subscriptions {
         while let Some(Some(event)) = events.next().now_or_never() {
             let lost = matches!(&event, ClusterEvent::Worker { status: NodeStatus::NotConnected, .. });
             assert!(!lost, "{event:?}");
@@ -142,7 +151,7 @@ async fn a_control_node_that_leaves_hands_everything_over_before_it_goes() {
         let entries = cluster.record.wait_events(task.id(), so_far + 5).await;
         assert_each_once(&entries);
         assert!(entries.iter().any(|seen| seen.control == stayer), "{worker}: {entries:?}");
-        task.command(Knob::Finish).await.unwrap();
+        task.command(ProbeCommand::Finish).await.unwrap();
         soon("the task ends", task.output()).await.unwrap();
     }
     cluster.shutdown().await;

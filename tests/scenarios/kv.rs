@@ -20,11 +20,11 @@ async fn add_worker_with(cluster: &mut Cluster, name: &str, store: KvStore) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn small_data_lives_with_its_worker() {
+async fn in_memory_store_lasts_as_long_as_its_worker() {
     let mut cluster = Cluster::start(&["kv-c1", "kv-c2"], &["kv-none"]).await;
     add_worker(&mut cluster, "kv-w").await;
     let [one, other] =
-        cluster.both_ways("kv-w").map(|control| KvClient::new(cluster.through(&control, "kv-w")));
+        cluster.owner_and_non_owner("kv-w").map(|control| KvClient::new(cluster.through(&control, "kv-w")));
 
     assert_eq!(one.get("a").await, Ok(None));
     let first = one.put_if("a", "1", Condition::Absent).await.unwrap();
@@ -65,16 +65,16 @@ async fn small_data_lives_with_its_worker() {
 
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
-async fn small_data_in_a_folder_outlives_its_worker_and_a_full_disk() {
+async fn persistent_store_survives_restart_and_full_disk() {
     let mut cluster = Cluster::start(&["kvf-c1"], &[]).await;
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     // The previous worker may still hold the directory's lock.
-    let open = async || KvStore::open(folder.path(), LIMITS, &SystemEntropy::new()).ok();
+    let open = async || KvStore::open(directory.path(), LIMITS, &SystemEntropy::new()).ok();
     add_worker_with(&mut cluster, "kvf-w", first("the directory is unlocked", &open).await).await;
     let client = KvClient::new(cluster.through("kvf-c1", "kvf-w"));
     let before = client.put("mode", "day").await.unwrap();
     // Redirect the next write to a device that is always full.
-    std::os::unix::fs::symlink("/dev/full", folder.path().join(".writing")).unwrap();
+    std::os::unix::fs::symlink("/dev/full", directory.path().join(".writing")).unwrap();
     let error = client.put("mode", "night").await.unwrap_err();
     assert!(matches!(KvDiskError::of(&error), Some(KvDiskError::Refused(_))), "{error}");
     assert_eq!(
@@ -100,10 +100,11 @@ async fn small_data_in_a_folder_outlives_its_worker_and_a_full_disk() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_many_who_count_at_once_none_is_lost_and_pages_name_each_key_once() {
+async fn concurrent_updates_are_not_lost_and_pages_list_each_key_once() {
     let mut cluster = Cluster::start(&["kvs-c1", "kvs-c2"], &[]).await;
     add_worker(&mut cluster, "kvs-w").await;
-    let clients = cluster.both_ways("kvs-w").map(|control| KvClient::new(cluster.through(&control, "kvs-w")));
+    let clients =
+        cluster.owner_and_non_owner("kvs-w").map(|control| KvClient::new(cluster.through(&control, "kvs-w")));
 
     // Eight clients each increment the same key ten times with compare-and-swap.
     let counting = (0..8).map(|number| {

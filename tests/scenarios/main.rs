@@ -2,48 +2,48 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
-mod breakdown;
-mod by_hand;
+mod broadcast;
 mod calls;
-mod choosing;
-mod discovering;
+mod capacity;
+mod data_locality;
+mod deprecated_aliases;
+mod discovery;
 mod drain;
 mod failures;
 mod fetches;
 #[cfg(unix)]
 mod files;
 mod flood;
-mod former_names;
 mod forwarding;
 mod functions;
-mod greedy;
-mod invited;
+mod internal_panics;
+mod invitations;
 mod jobs;
 mod joins;
 mod kv;
-mod labelling;
+mod labels;
+mod manual_links;
 mod mass_failure;
-mod near;
-mod news;
 mod operations;
 mod operators;
 mod owner_crash;
+mod persistence;
 #[cfg(target_os = "linux")]
 mod process;
+mod protocol_violations;
 mod quorum_reads;
 mod ready;
 mod refusals;
 mod restarts;
-mod room;
-mod running;
-mod stopping;
+mod run_and_map;
+mod scheduling;
+mod shutdown;
 #[cfg(all(target_os = "linux", feature = "wasm"))]
-mod stops;
-mod stored;
+mod task_stops;
 mod tasks;
 mod traces;
 mod transfers;
-mod unread;
+mod undecodable_output;
 #[cfg(feature = "wasm")]
 mod wasm;
 mod worker_topics;

@@ -5,7 +5,7 @@ use phalanx::ClusterEvent;
 use tests::{Cluster, soon};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn most_workers_vanish_at_one_time_and_come_back() {
+async fn mass_failure_is_reported_once_and_ends_when_workers_return() {
     let workers = ["mass-w1", "mass-w2", "mass-w3", "mass-w4", "mass-w5"];
     let mut cluster = Cluster::start(&["mass-c1"], &workers).await;
     let mut events = cluster.control("mass-c1").subscribe();

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use phalanx::{CallError, ClusterEvent, NodeStatus, Reason};
-use tests::{Ask, Cluster, Probe, Said, Work, soon, until};
+use tests::{Cluster, Probe, ProbeEvent, ProbeRequest, Work, soon, until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_and_tasks_are_listed_from_any_control_node() {
@@ -38,9 +38,9 @@ async fn nodes_and_tasks_are_listed_from_any_control_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn labels_change_at_run_time_and_everybody_learns_of_it() {
+async fn label_change_is_visible_on_all_control_nodes() {
     let cluster = Cluster::start(&["label-c1", "label-c2"], &["label-w"]).await;
-    let [owner, other] = cluster.both_ways("label-w");
+    let [owner, other] = cluster.owner_and_non_owner("label-w");
     let mut events = cluster.control(&owner).subscribe();
     for (control, labels) in [(&other, "core;group=blue"), (&owner, "core;group=green;rack=7")] {
         let handle = cluster.through(control, "label-w");
@@ -53,9 +53,9 @@ async fn labels_change_at_run_time_and_everybody_learns_of_it() {
             }
         };
         soon("the owner emits the label event", labelled).await;
-        for asked in cluster.controls() {
+        for observer in cluster.controls() {
             until("the node list shows the new labels", async || {
-                let nodes = asked.nodes().await.nodes;
+                let nodes = observer.nodes().await.nodes;
                 nodes.iter().any(|node| node.node.as_str() == "label-w" && node.labels == labels)
             })
             .await;
@@ -65,17 +65,17 @@ async fn labels_change_at_run_time_and_everybody_learns_of_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_worker_stands_by_stops_and_is_ready_again_and_its_tasks_hear_of_it() {
+async fn worker_state_changes_are_reported_to_its_tasks() {
     let cluster = Cluster::start(&["state-c1", "state-c2"], &["state-w"]).await;
-    let [owner, other] = cluster.both_ways("state-w");
+    let [owner, other] = cluster.owner_and_non_owner("state-w");
     let (near, far) = (cluster.through(&owner, "state-w"), cluster.through(&other, "state-w"));
     let watching = near.start::<Probe>(Work::Watch).await.unwrap();
-    let deaf = near.start::<Probe>(Work::Deaf(1)).await.unwrap();
+    let unresponsive = near.start::<Probe>(Work::Deaf(1)).await.unwrap();
 
     assert_eq!(far.standby().await, Ok(NodeStatus::Standby));
     let refused = far.start::<Probe>(Work::Listen).await.map(|_| ());
     assert_eq!(refused, Err(CallError::NotExecuted(Reason::NotReady(NodeStatus::Standby))));
-    near.request::<Probe>(Ask::Echo(2, "still here".to_owned())).await.unwrap();
+    near.request::<Probe>(ProbeRequest::Echo(2, "still here".to_owned())).await.unwrap();
 
     let before = far.stop_progress().await.unwrap();
     assert_eq!((before.status, before.tasks, before.told), (NodeStatus::Standby, 2, 0));
@@ -84,7 +84,7 @@ async fn a_worker_stands_by_stops_and_is_ready_again_and_its_tasks_hear_of_it() 
         let progress = far.stop_progress().await.unwrap();
         let [left] = &progress.named[..] else { return false };
         assert_eq!((progress.status, progress.tasks, progress.told), (NodeStatus::Stopping, 1, 1));
-        assert_eq!((&left.task, &*left.class.name), (deaf.id(), "probe"));
+        assert_eq!((&left.task, &*left.class.name), (unresponsive.id(), "probe"));
         assert!(left.ends_in_ms.is_some_and(|ends_in| ends_in <= 3_000), "{left:?}");
         assert_eq!(cluster.worker("state-w").stop_progress().await.map(|here| here.tasks), Some(1));
         true
@@ -92,7 +92,7 @@ async fn a_worker_stands_by_stops_and_is_ready_again_and_its_tasks_hear_of_it() 
     .await;
     assert_eq!(soon("the cooperative task stops", watching.output()).await, Ok("told to stop".to_owned()));
     assert_eq!(
-        soon("the unresponsive task is killed", deaf.output()).await,
+        soon("the unresponsive task is killed", unresponsive.output()).await,
         Err(phalanx::TaskError::Stopped)
     );
     until("the worker has stopped", async || near.status().await == Ok(NodeStatus::Stopped)).await;
@@ -101,12 +101,12 @@ async fn a_worker_stands_by_stops_and_is_ready_again_and_its_tasks_hear_of_it() 
         nodes.iter().any(|node| node.node.as_str() == "state-w" && node.status == NodeStatus::Stopped)
     })
     .await;
-    near.request::<Probe>(Ask::Echo(3, "still here".to_owned())).await.unwrap();
+    near.request::<Probe>(ProbeRequest::Echo(3, "still here".to_owned())).await.unwrap();
 
     cluster.worker("state-w").take_tasks().await;
     near.start::<Probe>(Work::Count(3)).await.unwrap().output().await.unwrap();
     cluster.record.wait_ended(watching.id()).await;
-    let heard = cluster.record.events(watching.id());
-    assert_eq!(heard, [Said::Is(NodeStatus::Standby), Said::Is(NodeStatus::Stopping)]);
+    let events = cluster.record.events(watching.id());
+    assert_eq!(events, [ProbeEvent::Status(NodeStatus::Standby), ProbeEvent::Status(NodeStatus::Stopping)]);
     cluster.shutdown().await;
 }

@@ -6,7 +6,7 @@ use phalanx::{Address, Operator, OperatorError, Secret, SystemEntropy};
 use tests::{Cluster, soon};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_operator_asks_is_answered_and_is_no_member() {
+async fn operator_exchanges_messages_without_becoming_a_member() {
     let cluster = Cluster::start(&["athens", "sparta"], &[]).await;
     let athens = cluster.control("athens");
     let listener = athens.operators();
@@ -18,8 +18,8 @@ async fn an_operator_asks_is_answered_and_is_no_member() {
         stream.finish();
         stream.peer().node.clone()
     });
-    let nobody = Address::from(std::net::SocketAddr::from(([127, 0, 0, 1], 1)));
-    let addresses = [nobody, athens.local_addr().into()];
+    let unreachable = Address::from(std::net::SocketAddr::from(([127, 0, 0, 1], 1)));
+    let addresses = [unreachable, athens.local_addr().into()];
     let operator = Operator::connect(tests::CLUSTER_NAME, &cluster.secret, &addresses).await.unwrap();
     assert_eq!(operator.peer().node.as_str(), "athens", "the first reachable address should be used");
     let mut stream = operator.open().await.unwrap();
@@ -39,7 +39,7 @@ async fn an_operator_asks_is_answered_and_is_no_member() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_the_secret_or_a_listener_there_is_no_stream() {
+async fn operator_is_refused_without_secret_or_listener() {
     let cluster = Cluster::start(&["athens"], &["camera"]).await;
     let connect = async |name: &str, secret: &Secret, to: std::net::SocketAddr| {
         Operator::connect(name, secret, &[to.into()]).await
@@ -65,11 +65,11 @@ async fn without_the_secret_or_a_listener_there_is_no_stream() {
     let refused = match connect(tests::CLUSTER_NAME, &cluster.secret, athens.local_addr()).await {
         Err(refused) => refused.to_string(),
         Ok(operator) => {
-            let asked = async {
+            let request = async {
                 let mut stream = operator.open().await?;
                 stream.recv().await
             };
-            soon("the stream is refused", asked).await.unwrap_err().to_string()
+            soon("the stream is refused", request).await.unwrap_err().to_string()
         }
     };
     assert!(refused.contains("does not accept operator connections"), "{refused}");

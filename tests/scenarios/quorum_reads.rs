@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use futures_util::stream;
 use phalanx::prelude::*;
-use phalanx::{Copies, DataError, DataPolicy, DataReading, DataServer, DataSet, DepotConfig, SetName};
+use phalanx::{Copies, DataError, DataPolicy, DataReading, DataServer, DataSet, ReplicaStoreConfig, SetName};
 use phalanx::{SystemWallClock, WallClock};
 use phalanx_data::wire::{CopyAnswer, CopyError, CopyQuestion, CopyTask, CopyTaskEnd};
 use tempfile::TempDir;
@@ -24,10 +24,10 @@ enum Fault {
     /// The worker refuses all writes, including repairs.
     Behind,
     /// The worker ends each transfer after 100,000 bytes.
-    BreaksOff,
+    Truncating,
     /// The worker behaves like version 0.1.12, which reports no status and verifies nothing, and flips a bit
     /// in each object.
-    OldAndRotten,
+    OldAndCorrupt,
     /// The worker behaves like version 0.1.12.
     Old,
 }
@@ -54,19 +54,18 @@ fn flipped(content: &[u8]) -> Bytes {
 }
 
 impl JobHandler<Copies> for Faulty {
-    async fn request(&self, cx: RequestContext, question: CopyQuestion) -> Result<CopyAnswer, CopyError> {
+    async fn request(&self, cx: RequestContext, request: CopyQuestion) -> Result<CopyAnswer, CopyError> {
         let (fault, server) = self.enter().await?;
-        if fault == Fault::Behind && matches!(question, CopyQuestion::Write { .. }) {
+        if fault == Fault::Behind && matches!(request, CopyQuestion::Write { .. }) {
             return Err(CopyError::Interrupted);
         }
-        let is_probe =
-            matches!(&question, CopyQuestion::Read { names, .. } if names[0].0.as_str() == "probe");
-        let mut answer = server.request(cx, question).await?;
-        if let (CopyAnswer::Read(found), Fault::Old | Fault::OldAndRotten, true) =
+        let is_probe = matches!(&request, CopyQuestion::Read { names, .. } if names[0].0.as_str() == "probe");
+        let mut answer = server.request(cx, request).await?;
+        if let (CopyAnswer::Read(found), Fault::Old | Fault::OldAndCorrupt, true) =
             (&mut answer, fault, is_probe)
         {
             found[0] = None;
-            for found in found.iter_mut().flatten().filter(|_| fault == Fault::OldAndRotten) {
+            for found in found.iter_mut().flatten().filter(|_| fault == Fault::OldAndCorrupt) {
                 found.content = found.content.as_deref().map(flipped);
             }
         }
@@ -75,13 +74,13 @@ impl JobHandler<Copies> for Faulty {
 
     async fn task(&self, cx: TaskContext<Copies>, task: CopyTask) -> Result<CopyTaskEnd, CopyError> {
         let (fault, server) = self.enter().await?;
-        if !matches!((&task, fault), (CopyTask::Give { .. }, Fault::BreaksOff | Fault::OldAndRotten)) {
+        if !matches!((&task, fault), (CopyTask::Give { .. }, Fault::Truncating | Fault::OldAndCorrupt)) {
             return server.task(cx, task).await;
         }
         let mut transfer = cx.outgoing().await.ok_or(CopyError::Interrupted)?;
         let from: usize = postcard::from_bytes(transfer.note()).unwrap();
         let content = match fault {
-            Fault::BreaksOff => large().slice(from..large().len().min(from + 100_000)),
+            Fault::Truncating => large().slice(from..large().len().min(from + 100_000)),
             _ => flipped(&large()).slice(from..),
         };
         let _ = transfer.send(content).await;
@@ -94,9 +93,10 @@ fn large() -> Bytes {
     (0..700_000_u32).map(|at| (at % 251) as u8).collect()
 }
 
-fn server(folder: &TempDir, name: &str, ahead_ms: u64) -> DataServer {
-    let config = DepotConfig { cluster: CLUSTER_NAME.to_owned(), bytes_max: 1 << 30 };
-    DataServer::open(folder.path().join(name), config, move || SystemWallClock.unix_ms() + ahead_ms).unwrap()
+fn server(directory: &TempDir, name: &str, ahead_ms: u64) -> DataServer {
+    let config = ReplicaStoreConfig { cluster: CLUSTER_NAME.to_owned(), bytes_max: 1 << 30 };
+    DataServer::open(directory.path().join(name), config, move || SystemWallClock.unix_ms() + ahead_ms)
+        .unwrap()
 }
 
 /// A cluster of three faulty workers that each hold a replica of one set.
@@ -104,7 +104,7 @@ struct Fleet {
     set: DataSet,
     workers: [Faulty; 3],
     _cluster: Cluster,
-    folder: TempDir,
+    directory: TempDir,
 }
 
 impl Fleet {
@@ -113,9 +113,10 @@ impl Fleet {
     }
 
     async fn with(policy: DataPolicy) -> Self {
-        let (folder, mut cluster) = (tempfile::tempdir().unwrap(), Cluster::start(&["athens"], &[]).await);
+        let (directory, mut cluster) = (tempfile::tempdir().unwrap(), Cluster::start(&["athens"], &[]).await);
         let names = ["ant", "bee", "cat"];
-        let workers = names.map(|name| Faulty(Arc::new(Mutex::new((Fault::None, server(&folder, name, 0))))));
+        let workers =
+            names.map(|name| Faulty(Arc::new(Mutex::new((Fault::None, server(&directory, name, 0))))));
         for (name, worker) in names.iter().zip(&workers) {
             let builder = cluster.worker_builder(name).job::<Copies>(worker.clone());
             cluster.adopt_worker(builder.start().await.unwrap());
@@ -124,11 +125,11 @@ impl Fleet {
         let (control, name) = (cluster.control("athens"), SetName::new("films").unwrap());
         control.data_sets().create(&name, policy).await.unwrap();
         until("each shard has three replicas", async || {
-            let parts = control.data_sets().status(&name).await;
-            parts.is_ok_and(|parts| parts.iter().all(|part| part.whole_copies() == 3))
+            let shards = control.data_sets().status(&name).await;
+            shards.is_ok_and(|shards| shards.iter().all(|shard| shard.whole_copies() == 3))
         })
         .await;
-        Self { set: control.data("films").unwrap(), workers, _cluster: cluster, folder }
+        Self { set: control.data("films").unwrap(), workers, _cluster: cluster, directory }
     }
 
     fn inject(&self, faults: [Fault; 3]) {
@@ -164,7 +165,7 @@ async fn drain(mut reading: DataReading) -> (Vec<u8>, Result<(), DataError>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replica_that_is_behind_or_empty_is_never_believed_alone() {
+async fn stale_or_empty_replica_is_never_trusted_alone() {
     let fleet = Fleet::start().await;
     let set = &fleet.set;
     fleet.put_everywhere("changed", "old").await;
@@ -187,7 +188,7 @@ async fn a_replica_that_is_behind_or_empty_is_never_believed_alone() {
     }
 
     fleet.inject([Fault::Behind, Fault::None, Fault::Down]);
-    fleet.workers[0].0.lock().unwrap().1 = server(&fleet.folder, "emptied", 0);
+    fleet.workers[0].0.lock().unwrap().1 = server(&fleet.directory, "emptied", 0);
     assert!(matches!(fleet.names().await, Err(DataError::Incomplete { .. })));
     assert!(matches!(set.get("never").await, Err(DataError::NotFoundYet { .. })));
     let last = set.open("changed").await.unwrap();
@@ -198,7 +199,7 @@ async fn a_replica_that_is_behind_or_empty_is_never_believed_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn wrong_bytes_never_look_complete() {
+async fn corrupt_data_is_never_returned_as_complete() {
     let fleet = Fleet::start().await;
     let set = &fleet.set;
     fleet.put_everywhere("small", "small").await;
@@ -211,7 +212,7 @@ async fn wrong_bytes_never_look_complete() {
     };
     let ranges = [(0, large().len()), (0, 8), (300_001, 650_000)];
     for (fault, is_readable) in
-        [(Fault::None, true), (Fault::Old, true), (Fault::BreaksOff, true), (Fault::OldAndRotten, false)]
+        [(Fault::None, true), (Fault::Old, true), (Fault::Truncating, true), (Fault::OldAndCorrupt, false)]
     {
         fleet.inject([fault; 3]);
         for (from, to) in ranges {
@@ -220,8 +221,8 @@ async fn wrong_bytes_never_look_complete() {
     }
     assert!(matches!(set.get("small").await, Err(DataError::Unreadable { .. })));
 
-    fleet.inject([Fault::OldAndRotten, Fault::OldAndRotten, Fault::Old]);
-    let file = fleet.folder.path().join("n".repeat(255));
+    fleet.inject([Fault::OldAndCorrupt, Fault::OldAndCorrupt, Fault::Old]);
+    let file = fleet.directory.path().join("n".repeat(255));
     for _ in 0..4 {
         assert_eq!(set.get("small").await.unwrap(), "small");
         assert!(set.get("large").await.unwrap() == large());
@@ -231,7 +232,7 @@ async fn wrong_bytes_never_look_complete() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_frozen_worker_stalls_nothing() {
+async fn frozen_worker_stalls_no_operation() {
     let fleet = Fleet::start().await;
     let set = &fleet.set;
     fleet.inject([Fault::Frozen, Fault::None, Fault::None]);
@@ -252,7 +253,7 @@ async fn a_frozen_worker_stalls_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_older_version_never_replaces_a_damaged_one() {
+async fn older_version_never_replaces_damaged_one() {
     let fleet = Fleet::start().await;
     let set = &fleet.set;
     fleet.put_everywhere("small", "old").await;
@@ -265,7 +266,7 @@ async fn an_older_version_never_replaces_a_damaged_one() {
     for (worker, directory) in fleet.workers[1..].iter().zip(["bee/objects", "cat/objects"]) {
         let of = phalanx_data::PartOf::holding(set.name(), &name);
         assert!(worker.0.lock().unwrap().1.depot().inject_damage(&of, &name, false).unwrap());
-        for files in std::fs::read_dir(fleet.folder.path().join(directory)).unwrap() {
+        for files in std::fs::read_dir(fleet.directory.path().join(directory)).unwrap() {
             std::fs::remove_dir_all(files.unwrap().path()).unwrap();
         }
     }
@@ -284,13 +285,13 @@ async fn an_older_version_never_replaces_a_damaged_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_slow_writer_takes_the_time_of_the_workers_but_not_of_a_single_one() {
+async fn writer_with_slow_clock_adopts_workers_time_but_not_a_single_outlier() {
     const AHEAD_MS: u64 = 40 * 60 * 1_000;
     let mut policy = DataPolicy::new(3);
     policy.keep_ms = Some(AHEAD_MS / 2);
     let fleet = Fleet::with(policy).await;
     let advance = |at: usize| {
-        fleet.workers[at].0.lock().unwrap().1 = server(&fleet.folder, &format!("ahead-{at}"), AHEAD_MS);
+        fleet.workers[at].0.lock().unwrap().1 = server(&fleet.directory, &format!("ahead-{at}"), AHEAD_MS);
     };
     let before_ms = SystemWallClock.unix_ms();
     advance(0);

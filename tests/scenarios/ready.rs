@@ -17,33 +17,33 @@ fn control(secret: &Secret) -> phalanx::ControlBuilder {
 }
 
 /// Starts a worker that cannot become ready, and returns the error message of `wait_ready`.
-async fn why_not(builder: phalanx::WorkerBuilder) -> String {
+async fn ready_error(builder: phalanx::WorkerBuilder) -> String {
     let worker = builder.start().await.unwrap();
     soon("`wait_ready` fails", worker.wait_ready()).await.unwrap_err().to_string()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_worker_that_has_no_owner_says_why() {
+async fn worker_without_owner_reports_why() {
     let (secret, other) = (Secret::random(), Secret::random());
     let control = control(&secret).start().await.unwrap();
     let worker = |secret: &Secret| Worker::builder("ready", secret).listen("127.0.0.1:0");
     // The last worker has no peer addresses. All three wait out the same ten seconds concurrently.
-    let (stranger, lonely, lost) = tokio::join!(
-        why_not(worker(&other).peers(control.local_addr())),
-        why_not(worker(&secret).peers("127.0.0.1:1, localhost:1")),
-        why_not(worker(&secret).peers("")),
+    let (wrong_secret, unreachable, no_peers) = tokio::join!(
+        ready_error(worker(&other).peers(control.local_addr())),
+        ready_error(worker(&secret).peers("127.0.0.1:1, localhost:1")),
+        ready_error(worker(&secret).peers("")),
     );
     let address = control.local_addr().to_string();
-    assert!(stranger.contains(&address) && stranger.contains("secret"), "{stranger}");
+    assert!(wrong_secret.contains(&address) && wrong_secret.contains("secret"), "{wrong_secret}");
     assert!(
-        lonely.contains("127.0.0.1:1: its host reports that no process listens on that port"),
-        "{lonely}"
+        unreachable.contains("127.0.0.1:1: its host reports that no process listens on that port"),
+        "{unreachable}"
     );
-    assert!(lost.contains("`peers`"), "{lost}");
+    assert!(no_peers.contains("`peers`"), "{no_peers}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_worker_waits_for_a_control_node_that_starts_later() {
+async fn worker_waits_for_control_node_that_starts_later() {
     let secret = Secret::random();
     let first = control(&secret).listen(OWN_ADDRESS).start().await.unwrap();
     let address = first.local_addr();
@@ -64,7 +64,7 @@ async fn a_worker_waits_for_a_control_node_that_starts_later() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_control_node_is_ready_with_those_that_it_expects() {
+async fn control_node_is_ready_once_expected_peers_join() {
     let secret = Secret::random();
     let first = control(&secret).expected_controls(2).form_deadline(Duration::from_millis(100));
     let first = first.start().await.unwrap();
@@ -80,12 +80,13 @@ async fn a_control_node_is_ready_with_those_that_it_expects() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn closures_share_what_they_capture() {
-    let (secret, sum, told) = (Secret::random(), Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
-    let hears = told.clone();
+async fn handler_closures_share_captured_state() {
+    let (secret, sum, event_sum) =
+        (Secret::random(), Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
+    let handler_sum = event_sum.clone();
     let control = control(&secret)
         .events::<Adder>(event_fn(async move |number| {
-            hears.fetch_add(number, Ordering::Relaxed);
+            handler_sum.fetch_add(number, Ordering::Relaxed);
         }))
         .start()
         .await
@@ -112,5 +113,5 @@ async fn closures_share_what_they_capture() {
     let error = adder.request::<Adder>(5).await.unwrap_err();
     assert_eq!(error.to_string(), "the job failed: that is too much");
     assert_eq!(adder.start::<Adder>(100).await.unwrap().output().await.unwrap(), 112);
-    tests::until("the event is handled", async || told.load(Ordering::Relaxed) == 100).await;
+    tests::until("the event is handled", async || event_sum.load(Ordering::Relaxed) == 100).await;
 }

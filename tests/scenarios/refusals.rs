@@ -14,7 +14,7 @@ async fn logged(texts: &[&str]) -> String {
     Logs::get().with(texts).swap_remove(0)
 }
 
-async fn nobody_new(cluster: &Cluster, names: &[&str]) {
+async fn assert_not_admitted(cluster: &Cluster, names: &[&str]) {
     for control in cluster.controls() {
         let workers = control.workers().await;
         assert!(workers.iter().all(|info| !names.contains(&info.worker.as_str())), "{workers:?}");
@@ -23,18 +23,18 @@ async fn nobody_new(cluster: &Cluster, names: &[&str]) {
     }
 }
 
-fn stranger() -> Secret {
+fn foreign_secret() -> Secret {
     Secret::generate(&SystemEntropy::new())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_with_another_secret_never_attaches() {
+async fn node_with_wrong_secret_is_refused() {
     let cluster = Cluster::start(&["secret-c1"], &[]).await;
     let peers = || StaticPeers::new(cluster.addresses());
     let worker =
-        Worker::builder(CLUSTER_NAME, stranger().worker_credential()).id("secret-w").discover(peers());
+        Worker::builder(CLUSTER_NAME, foreign_secret().worker_credential()).id("secret-w").discover(peers());
     let worker = worker.listen("127.0.0.1:0").start().await.unwrap();
-    let control = Control::builder(CLUSTER_NAME, stranger()).id("secret-c2").discover(peers());
+    let control = Control::builder(CLUSTER_NAME, foreign_secret()).id("secret-c2").discover(peers());
     let control = control.listen("127.0.0.1:0").start().await.unwrap();
 
     for name in ["secret-w", "secret-c2"] {
@@ -48,14 +48,14 @@ async fn a_node_with_another_secret_never_attaches() {
     }
     assert_eq!((worker.status(), worker.owner()), (NodeStatus::Connecting, None));
     assert_eq!(control.cluster().borrow().members.len(), 1);
-    nobody_new(&cluster, &["secret-w", "secret-c2"]).await;
+    assert_not_admitted(&cluster, &["secret-w", "secret-c2"]).await;
     worker.shutdown().await;
     control.shutdown().await;
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_of_another_cluster_never_attaches_and_both_names_are_logged() {
+async fn node_of_another_cluster_is_refused_and_both_names_are_logged() {
     let cluster = Cluster::start(&["cluster-c1"], &[]).await;
     let peers = || StaticPeers::new(cluster.addresses());
     let worker =
@@ -70,15 +70,15 @@ async fn a_node_of_another_cluster_never_attaches_and_both_names_are_logged() {
     }
     assert_eq!((worker.status(), worker.owner()), (NodeStatus::Connecting, None));
     assert_eq!(control.cluster().borrow().members.len(), 1);
-    nobody_new(&cluster, &["cluster-w", "cluster-c2"]).await;
+    assert_not_admitted(&cluster, &["cluster-w", "cluster-c2"]).await;
     worker.shutdown().await;
     control.shutdown().await;
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_workers_credential_starts_no_control_node() {
-    let credential = stranger().worker_credential();
+async fn worker_credential_cannot_start_control_node() {
+    let credential = foreign_secret().worker_credential();
     let started = Control::builder(CLUSTER_NAME, credential).listen("127.0.0.1:0").start().await;
     let error = started.map(|control| control.local_addr()).unwrap_err();
     assert!(matches!(error, StartError::Role { role: phalanx::Role::Control }), "{error:?}");

@@ -20,9 +20,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
 /// A job class whose handlers return their current trace context.
-struct Trip;
+struct Traced;
 
-impl JobClass for Trip {
+impl JobClass for Traced {
     const NAME: &'static str = "trip";
     const VERSION: u32 = 1;
     type Request = ();
@@ -36,48 +36,48 @@ impl JobClass for Trip {
 }
 
 #[derive(Clone, Default)]
-struct Traveller {
+struct TracedHandler {
     /// The number of events that the control nodes have handled: with a trace context, then without one.
-    heard: Arc<[AtomicU64; 2]>,
+    counts: Arc<[AtomicU64; 2]>,
 }
 
-impl Traveller {
-    fn hear(&self, cx: &EventContext) {
-        self.heard[usize::from(cx.trace().is_none())].fetch_add(1, Ordering::Relaxed);
+impl TracedHandler {
+    fn count_event(&self, cx: &EventContext) {
+        self.counts[usize::from(cx.trace().is_none())].fetch_add(1, Ordering::Relaxed);
     }
 
-    fn heard(&self) -> [u64; 2] {
-        [0, 1].map(|at| self.heard[at].load(Ordering::Relaxed))
+    fn event_counts(&self) -> [u64; 2] {
+        [0, 1].map(|at| self.counts[at].load(Ordering::Relaxed))
     }
 }
 
-impl JobHandler<Trip> for Traveller {
+impl JobHandler<Traced> for TracedHandler {
     async fn request(&self, cx: RequestContext, (): ()) -> Result<Option<String>, Nothing> {
         assert_eq!(cx.trace(), phalanx::current_trace());
         Ok(cx.trace().map(|trace| trace.to_string()))
     }
 
-    async fn task(&self, cx: TaskContext<Trip>, (): ()) -> Result<Option<String>, Nothing> {
+    async fn task(&self, cx: TaskContext<Traced>, (): ()) -> Result<Option<String>, Nothing> {
         cx.emit(7).await.unwrap();
         Ok(cx.trace().map(|trace| trace.to_string()))
     }
 }
 
-impl EventHandler<Trip> for Traveller {
+impl EventHandler<Traced> for TracedHandler {
     type State = ();
 
     async fn event(&self, cx: &EventContext, (): &mut (), _: u32) {
-        self.hear(cx);
+        self.count_event(cx);
     }
 
     async fn ended(&self, cx: &EventContext, (): &mut (), _: Result<Option<String>, TaskError<Nothing>>) {
-        self.hear(cx);
+        self.count_event(cx);
     }
 }
 
 /// A span as decoded by the collector.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Told {
+struct CollectedSpan {
     node: String,
     name: String,
     kind: SpanKind,
@@ -87,7 +87,7 @@ struct Told {
 
 /// A minimal OTLP collector. It decodes spans with the official protobuf types and stores them by span ID.
 #[derive(Clone, Default)]
-struct Collector(watch::Sender<BTreeMap<Vec<u8>, Told>>);
+struct Collector(watch::Sender<BTreeMap<Vec<u8>, CollectedSpan>>);
 
 impl Collector {
     async fn start() -> (Self, String) {
@@ -119,37 +119,37 @@ impl Collector {
             assert!(head.starts_with("POST /v1/traces HTTP/1.1\r\n"), "{head}");
             let mut body = vec![0; length];
             stream.read_exact(&mut body).await.unwrap();
-            self.take(ExportTraceServiceRequest::decode(&body[..]).unwrap());
+            self.store(ExportTraceServiceRequest::decode(&body[..]).unwrap());
             stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await.unwrap();
         }
     }
 
-    fn take(&self, request: ExportTraceServiceRequest) {
-        for of_node in request.resource_spans {
-            let node = text(&of_node.resource.unwrap().attributes, "service.instance.id");
-            for span in of_node.scope_spans.into_iter().flat_map(|scope| scope.spans) {
+    fn store(&self, request: ExportTraceServiceRequest) {
+        for resource in request.resource_spans {
+            let node = text(&resource.resource.unwrap().attributes, "service.instance.id");
+            for span in resource.scope_spans.into_iter().flat_map(|scope| scope.spans) {
                 let (name, kind, trace, parent) =
                     (span.name.clone(), span.kind(), span.trace_id, span.parent_span_id);
-                let told = Told { node: node.clone(), name, kind, trace, parent };
-                self.0.send_modify(|spans| drop(spans.insert(span.span_id, told)));
+                let collected = CollectedSpan { node: node.clone(), name, kind, trace, parent };
+                self.0.send_modify(|spans| drop(spans.insert(span.span_id, collected)));
             }
         }
     }
 
     /// Returns the node, name and kind of `span` and of each ancestor below [`ROOT`].
-    fn way(&self, span: &[u8]) -> Vec<(String, String, SpanKind)> {
-        let (spans, mut at, mut way) = (self.0.borrow(), span.to_vec(), Vec::new());
-        while let Some(told) = spans.get(&at) {
-            way.push((told.node.clone(), told.name.clone(), told.kind));
-            at.clone_from(&told.parent);
+    fn ancestry(&self, span: &[u8]) -> Vec<(String, String, SpanKind)> {
+        let (spans, mut at, mut ancestry) = (self.0.borrow(), span.to_vec(), Vec::new());
+        while let Some(collected) = spans.get(&at) {
+            ancestry.push((collected.node.clone(), collected.name.clone(), collected.kind));
+            at.clone_from(&collected.parent);
         }
-        assert!(way.is_empty() || at == ROOT.1, "the parent of {way:?} is missing");
-        way
+        assert!(ancestry.is_empty() || at == ROOT.1, "the parent of {ancestry:?} is missing");
+        ancestry
     }
 
     fn named(&self, name: &str) -> Vec<Vec<u8>> {
         let spans = self.0.borrow();
-        spans.iter().filter(|(_, told)| told.name == name).map(|(id, _)| id.clone()).collect()
+        spans.iter().filter(|(_, collected)| collected.name == name).map(|(id, _)| id.clone()).collect()
     }
 }
 
@@ -165,49 +165,49 @@ fn text(attributes: &[KeyValue], key: &str) -> String {
 const ROOT: ([u8; 16], [u8; 8]) = ([0x11; 16], [0x22; 8]);
 
 /// Two control nodes and a worker, each with its own tracer.
-struct Stage {
+struct Fixture {
     cluster: Cluster,
     collector: Collector,
-    traveller: Traveller,
+    handler: TracedHandler,
     spans: Vec<Otlp>,
 }
 
 const WORKER: &str = "traced-w";
 const CONTROLS: [&str; 2] = ["traced-c1", "traced-c2"];
 
-impl Stage {
+impl Fixture {
     /// Starts the cluster. `wire_of` returns the wire version for each node name.
     async fn start(wire_of: impl Fn(&str) -> u16) -> Self {
         let (collector, address) = Collector::start().await;
-        let (mut cluster, traveller) = (Cluster::start(&[], &[]).await, Traveller::default());
+        let (mut cluster, handler) = (Cluster::start(&[], &[]).await, TracedHandler::default());
         let mut spans = Vec::new();
         let mut tracer = |node: &str| {
             let variables =
                 [("OTEL_EXPORTER_OTLP_ENDPOINT", address.as_str()), ("OTEL_BSP_SCHEDULE_DELAY", "20")];
             let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));
-            let of_node = [("service.instance.id", node.to_owned())];
+            let attributes = [("service.instance.id", node.to_owned())];
             let otlp =
-                Otlp::from_variables(variables, of_node, Arc::new(SystemEntropy::new())).unwrap().unwrap();
+                Otlp::from_variables(variables, attributes, Arc::new(SystemEntropy::new())).unwrap().unwrap();
             let tracer = otlp.tracer();
             spans.push(otlp);
             tracer
         };
         for name in CONTROLS {
             let builder =
-                cluster.control_builder(name).events::<Trip>(traveller.clone()).tracer(tracer(name));
+                cluster.control_builder(name).events::<Traced>(handler.clone()).tracer(tracer(name));
             cluster.adopt_control(builder.speaking(wire_of(name)).start().await.unwrap());
         }
-        let builder = cluster.worker_builder(WORKER).job::<Trip>(traveller.clone()).tracer(tracer(WORKER));
+        let builder = cluster.worker_builder(WORKER).job::<Traced>(handler.clone()).tracer(tracer(WORKER));
         cluster.adopt_worker(builder.speaking(wire_of(WORKER)).start().await.unwrap());
         cluster.formed().await;
-        Self { cluster, collector, traveller, spans }
+        Self { cluster, collector, handler, spans }
     }
 
     /// Returns a handle to the worker through the control node that does not host it, in the trace of
     /// [`ROOT`].
     fn worker(&self) -> WorkerHandle {
         let root = TraceParent::new(ROOT.0, ROOT.1, true).unwrap();
-        self.cluster.through(&self.cluster.bystander(WORKER), WORKER).in_trace(root)
+        self.cluster.through(&self.cluster.non_owner(WORKER), WORKER).in_trace(root)
     }
 
     async fn end(self) {
@@ -217,59 +217,59 @@ impl Stage {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_call_over_three_nodes_is_one_trace_and_its_events_come_back_in_it() {
-    let stage = Stage::start(|_| 5).await;
-    let [owner, caller] = stage.cluster.both_ways(WORKER);
-    let worker = stage.worker();
-    let seen: TraceParent = worker.request::<Trip>(()).await.unwrap().unwrap().parse().unwrap();
-    let task = worker.start::<Trip>(()).await.unwrap();
+async fn forwarded_call_and_its_events_form_one_trace() {
+    let fixture = Fixture::start(|_| 5).await;
+    let [owner, caller] = fixture.cluster.owner_and_non_owner(WORKER);
+    let worker = fixture.worker();
+    let seen: TraceParent = worker.request::<Traced>(()).await.unwrap().unwrap().parse().unwrap();
+    let task = worker.start::<Traced>(()).await.unwrap();
     let begun: TraceParent = task.output().await.unwrap().unwrap().parse().unwrap();
     assert_eq!([seen, begun].map(|trace| trace.trace_id()), [ROOT.0; 2]);
-    until("the events are handled", async || stage.traveller.heard() == [2, 0]).await;
+    until("the events are handled", async || fixture.handler.event_counts() == [2, 0]).await;
 
     // Two spans for the task's events, one for its end, and three for each of two calls. The request for the
     // output has no handler span.
-    until("the collector has the trace", async || stage.collector.0.borrow().len() == 11).await;
-    let part = |node: &str, name: &str, kind| (node.to_owned(), name.to_owned(), kind);
+    until("the collector has the trace", async || fixture.collector.0.borrow().len() == 11).await;
+    let span = |node: &str, name: &str, kind| (node.to_owned(), name.to_owned(), kind);
     let call = |name| {
         [
-            part(WORKER, name, SpanKind::Server),
-            part(&owner, name, SpanKind::Internal),
-            part(&caller, name, SpanKind::Client),
+            span(WORKER, name, SpanKind::Server),
+            span(&owner, name, SpanKind::Internal),
+            span(&caller, name, SpanKind::Client),
         ]
     };
-    assert_eq!(stage.collector.way(&seen.span_id()), call("request trip"));
-    assert_eq!(stage.collector.way(&begun.span_id()), call("start trip"));
+    assert_eq!(fixture.collector.ancestry(&seen.span_id()), call("request trip"));
+    assert_eq!(fixture.collector.ancestry(&begun.span_id()), call("start trip"));
     let below = |last| [&[last][..], &call("start trip")].concat();
-    let events = stage.collector.named("event trip");
+    let events = fixture.collector.named("event trip");
     assert_eq!(events.len(), 2);
     for event in events {
-        assert_eq!(stage.collector.way(&event), below(part(&owner, "event trip", SpanKind::Consumer)));
+        assert_eq!(fixture.collector.ancestry(&event), below(span(&owner, "event trip", SpanKind::Consumer)));
     }
-    let [ended] = &stage.collector.named("ended trip")[..] else {
+    let [ended] = &fixture.collector.named("ended trip")[..] else {
         panic!("the task should end exactly once")
     };
-    assert_eq!(stage.collector.way(ended), below(part(WORKER, "ended trip", SpanKind::Internal)));
-    assert!(stage.collector.0.borrow().values().all(|told| told.trace == ROOT.0));
-    stage.end().await;
+    assert_eq!(fixture.collector.ancestry(ended), below(span(WORKER, "ended trip", SpanKind::Internal)));
+    assert!(fixture.collector.0.borrow().values().all(|collected| collected.trace == ROOT.0));
+    fixture.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_of_an_earlier_version_breaks_the_trace_and_nothing_else() {
+async fn older_node_breaks_trace_but_not_calls() {
     // The trace context is lost either between the two control nodes, or between the owner and the worker.
     for (earlier, spans) in [(CONTROLS[0], 3), (CONTROLS[1], 3), (WORKER, 6)] {
-        let stage = Stage::start(|name| if name == earlier { 4 } else { 5 }).await;
-        let worker = stage.worker();
-        assert_eq!(worker.request::<Trip>(()).await.unwrap(), None);
-        let task = worker.start::<Trip>(()).await.unwrap();
+        let fixture = Fixture::start(|name| if name == earlier { 4 } else { 5 }).await;
+        let worker = fixture.worker();
+        assert_eq!(worker.request::<Traced>(()).await.unwrap(), None);
+        let task = worker.start::<Traced>(()).await.unwrap();
         assert_eq!(task.output().await.unwrap(), None);
-        until("the events are handled", async || stage.traveller.heard() == [0, 2]).await;
+        until("the events are handled", async || fixture.handler.event_counts() == [0, 2]).await;
         // The spans before the break are still exported.
-        until("the collector has the partial trace", async || stage.collector.0.borrow().len() == spans)
+        until("the collector has the partial trace", async || fixture.collector.0.borrow().len() == spans)
             .await;
-        for span in stage.collector.0.borrow().keys() {
-            assert!(stage.collector.way(span).len() <= spans / 3);
+        for span in fixture.collector.0.borrow().keys() {
+            assert!(fixture.collector.ancestry(span).len() <= spans / 3);
         }
-        stage.end().await;
+        fixture.end().await;
     }
 }

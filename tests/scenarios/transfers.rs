@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use phalanx::{DrainOptions, Reason, TaskHandle, TransferError};
-use tests::{Cluster, Knob, Probe, Said, Work, shared, soon};
+use tests::{Cluster, Probe, ProbeCommand, ProbeEvent, Work, shared, soon};
 
 const WORKER: &str = "shared-w4";
 
@@ -23,15 +23,15 @@ async fn listen(cluster: &Cluster, control: &str, worker: &str) -> TaskHandle<Pr
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_sent_arrives_whole_through_any_control_node() {
-    for control in shared().both_ways(WORKER) {
+async fn transfer_completes_through_any_control_node() {
+    for control in shared().owner_and_non_owner(WORKER) {
         let task = listen(shared(), &control, WORKER).await;
         let bytes = content(1, 8 * MEGABYTE);
         let expected = *blake3::hash(&bytes).as_bytes();
         let receipt = soon("8 MiB arrive", task.send_bytes(bytes)).await.unwrap();
         assert_eq!((receipt.bytes, receipt.blake3), (8 << 20, expected));
         shared().record.wait_events(task.id(), 1).await;
-        let received = Said::Received { bytes: 8 << 20, blake3: expected };
+        let received = ProbeEvent::Received { bytes: 8 << 20, blake3: expected };
         assert_eq!(
             shared().record.events(task.id()),
             [received],
@@ -41,49 +41,49 @@ async fn what_is_sent_arrives_whole_through_any_control_node() {
         // An empty transfer is valid too.
         let receipt = soon("the empty transfer completes", task.send_bytes(Bytes::new())).await.unwrap();
         assert_eq!((receipt.bytes, receipt.blake3), (0, *blake3::hash(b"").as_bytes()));
-        assert_eq!(task.command(Knob::Finish).await, Ok(0));
+        assert_eq!(task.command(ProbeCommand::Finish).await, Ok(0));
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_transfers_into_one_task_go_side_by_side() {
-    for control in shared().both_ways(WORKER) {
+async fn two_transfers_to_one_task_run_concurrently() {
+    for control in shared().owner_and_non_owner(WORKER) {
         let task = listen(shared(), &control, WORKER).await;
         let (first, second) = (content(3, 3 * MEGABYTE), content(5, 2 * MEGABYTE));
         let hashes = [&first, &second].map(|bytes| *blake3::hash(bytes).as_bytes());
         // The first transfer pauses midway until the second has completed.
-        let (go_on, second_is_through) = tokio::sync::oneshot::channel::<()>();
+        let (resume, second_done) = tokio::sync::oneshot::channel::<()>();
         let head = Bytes::from(first[..MEGABYTE].to_vec());
         let tail = Bytes::from(first[MEGABYTE..].to_vec());
         let wait = stream::once(async move {
-            let _ = second_is_through.await;
+            let _ = second_done.await;
             Ok::<Bytes, Infallible>(tail)
         });
         let chunks = stream::iter([Ok(head)]).chain(wait);
         let (one, two) = soon("both transfers complete", async {
             tokio::join!(task.send(chunks), async {
                 let receipt = task.send_bytes(second).await;
-                let _ = go_on.send(());
+                let _ = resume.send(());
                 receipt
             })
         })
         .await;
         assert_eq!([one, two].map(|receipt| receipt.unwrap().blake3), hashes);
         shared().record.wait_events(task.id(), 2).await;
-        assert_eq!(task.command(Knob::Finish).await, Ok(0));
+        assert_eq!(task.command(ProbeCommand::Finish).await, Ok(0));
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_task_that_lets_go_ends_the_transfer_for_its_sender() {
-    for control in shared().both_ways(WORKER) {
+async fn sender_gets_error_when_task_drops_transfer() {
+    for control in shared().owner_and_non_owner(WORKER) {
         let task = shared().through(&control, WORKER).start::<Probe>(Work::Reject).await.unwrap();
         let sent = soon("the sender gets an error", task.send_bytes(content(7, 16 * MEGABYTE))).await;
         assert_eq!(sent, Err(TransferError::Abandoned));
         // The task keeps running and accepts the next transfer.
         let sent = soon("the next transfer completes", task.send_bytes("once more")).await;
         assert_eq!(sent.unwrap().bytes, 9);
-        assert_eq!(task.command(Knob::Finish).await, Ok(0));
+        assert_eq!(task.command(ProbeCommand::Finish).await, Ok(0));
         soon("the task ends", task.output()).await.unwrap();
         let late = soon("a transfer to the ended task is refused", task.send_bytes("too late")).await;
         let refused = matches!(late, Err(TransferError::Refused(Reason::TaskEnded | Reason::NoSuchTask)));
@@ -92,8 +92,8 @@ async fn a_task_that_lets_go_ends_the_transfer_for_its_sender() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_sender_that_goes_away_or_fails_ends_the_transfer_for_the_task() {
-    for control in shared().both_ways(WORKER) {
+async fn task_gets_error_when_sender_fails_or_is_dropped() {
+    for control in shared().owner_and_non_owner(WORKER) {
         let task = listen(shared(), &control, WORKER).await;
         // The sender's source returns an error.
         let chunks = stream::iter([Ok(Bytes::from_static(b"some")), Err("the disk is gone")]);
@@ -116,14 +116,17 @@ async fn a_sender_that_goes_away_or_fails_ends_the_transfer_for_the_task() {
             _ = has_begun => {}
         }
         shared().record.wait_events(task.id(), 2).await;
-        let said = shared().record.events(task.id());
-        assert!(said.iter().all(|said| matches!(said, Said::Broken(_))), "{control}: {said:?}");
-        assert_eq!(task.command(Knob::Finish).await, Ok(0));
+        let reported = shared().record.events(task.id());
+        assert!(
+            reported.iter().all(|reported| matches!(reported, ProbeEvent::Broken(_))),
+            "{control}: {reported:?}"
+        );
+        assert_eq!(task.command(ProbeCommand::Finish).await, Ok(0));
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_sent_to_a_worker_that_has_moved_arrives_once() {
+async fn transfer_to_moved_worker_arrives_once() {
     let names = ["stale-c1", "stale-c2", "stale-c3"];
     let cluster = Cluster::start(&names, &["stale-w"]).await;
     let owner = cluster.ring_owner("stale-w");
@@ -136,25 +139,25 @@ async fn what_is_sent_to_a_worker_that_has_moved_arrives_once() {
     let done = soon("the owner hands over the worker", drain.finished()).await;
     assert_eq!((done.left, done.released), (0, 0), "{done:?}");
     for task in tasks {
-        let asked = AtomicUsize::new(0);
+        let polled = AtomicUsize::new(0);
         let chunks = stream::iter((0..4).map(|number| content(number, MEGABYTE))).map(|chunk| {
-            asked.fetch_add(1, Ordering::Relaxed);
+            polled.fetch_add(1, Ordering::Relaxed);
             Ok::<Bytes, Infallible>(chunk.into())
         });
         let sent = soon("the transfer completes", task.send(chunks)).await.unwrap();
-        assert_eq!((sent.bytes, asked.into_inner()), (4 << 20, 4));
+        assert_eq!((sent.bytes, polled.into_inner()), (4 << 20, 4));
         cluster.record.wait_events(task.id(), 1).await;
-        let received = Said::Received { bytes: 4 << 20, blake3: sent.blake3 };
+        let received = ProbeEvent::Received { bytes: 4 << 20, blake3: sent.blake3 };
         assert_eq!(cluster.record.events(task.id()), [received]);
-        assert_eq!(task.command(Knob::Finish).await, Ok(0));
+        assert_eq!(task.command(ProbeCommand::Finish).await, Ok(0));
     }
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_control_node_that_is_lost_ends_its_transfers_for_the_task() {
+async fn task_gets_error_when_sending_control_node_is_lost() {
     let mut cluster = Cluster::start(&["way-c1", "way-c2"], &["way-w"]).await;
-    let (owner, other) = (cluster.ring_owner("way-w"), cluster.bystander("way-w"));
+    let (owner, other) = (cluster.ring_owner("way-w"), cluster.non_owner("way-w"));
     let task = listen(&cluster, &other, "way-w").await;
     let (begun, has_begun) = tokio::sync::oneshot::channel::<()>();
     let first = Bytes::from(content(9, 4 * MEGABYTE));
@@ -171,7 +174,7 @@ async fn a_control_node_that_is_lost_ends_its_transfers_for_the_task() {
     assert_eq!(soon("the sender gets an error", sending).await.unwrap(), Err(TransferError::LinkLost));
     let entries = cluster.record.wait_events(task.id(), 1).await;
     assert!(entries.iter().all(|seen| seen.control == owner), "{entries:?}");
-    let said = cluster.record.events(task.id());
-    assert!(matches!(said.as_slice(), [Said::Broken(_)]), "{said:?}");
+    let reported = cluster.record.events(task.id());
+    assert!(matches!(reported.as_slice(), [ProbeEvent::Broken(_)]), "{reported:?}");
     cluster.shutdown().await;
 }

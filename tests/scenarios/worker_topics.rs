@@ -26,7 +26,7 @@ async fn next<T>(subscriber: &mut TopicSubscriber<T>) -> TopicMessage<T> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn workers_and_control_nodes_share_topics_with_the_same_calls() {
+async fn workers_and_control_nodes_share_topics() {
     let cluster = Cluster::start(&["share-c1", "share-c2"], &["share-w1", "share-w2"]).await;
     let (control, worker) = (cluster.control("share-c1"), cluster.worker("share-w1"));
     allow(control).await;
@@ -56,7 +56,7 @@ async fn workers_and_control_nodes_share_topics_with_the_same_calls() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_worker_may_do_what_is_its_own_and_what_rules_allow() {
+async fn worker_can_use_own_topics_and_those_that_rules_allow() {
     let mut cluster = Cluster::start(&["rule-c"], &["rule-w"]).await;
     let (control, topics) = (cluster.control("rule-c"), cluster.worker("rule-w").topics());
     let denied =
@@ -111,10 +111,10 @@ async fn publish_until_moved(worker: &Worker, from: u32, host: &str) -> u32 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_is_lost_or_comes_twice_while_the_worker_goes_to_another_control_node() {
+async fn handover_loses_and_duplicates_no_message() {
     let mut cluster = Cluster::start(&["move-c1", "move-c2"], &["move-w"]).await;
     let worker = cluster.worker("move-w").clone();
-    let [host, other] = cluster.both_ways("move-w");
+    let [host, other] = cluster.owner_and_non_owner("move-w");
     allow(cluster.control(&other)).await;
     let mut ours =
         first("the rule takes effect", async || worker.topics().subscribe(&NUMBERS).await.ok()).await;
@@ -132,10 +132,10 @@ async fn nothing_is_lost_or_comes_twice_while_the_worker_goes_to_another_control
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn messages_flow_on_when_the_workers_control_node_is_killed() {
+async fn messages_keep_flowing_after_owner_crashes() {
     let mut cluster = Cluster::start(&["kill-c1", "kill-c2"], &["kill-w"]).await;
     let worker = cluster.worker("kill-w").clone();
-    let [host, other] = cluster.both_ways("kill-w");
+    let [host, other] = cluster.owner_and_non_owner("kill-w");
     allow(cluster.control(&other)).await;
     let mut ours =
         first("the rule takes effect", async || worker.topics().subscribe(&NUMBERS).await.ok()).await;
@@ -159,13 +159,13 @@ async fn messages_flow_on_when_the_workers_control_node_is_killed() {
 }
 
 /// A control node and a worker that are connected through a relay, which can cut or slow the link.
-struct Apart {
+struct Relayed {
     cluster: Cluster,
     relay: Relay,
     worker: Worker,
 }
 
-impl Apart {
+impl Relayed {
     async fn start(control: &str, worker: &str) -> Self {
         let mut config = Config::local();
         // Use short timeouts, so that a cut link is detected quickly.
@@ -173,9 +173,9 @@ impl Apart {
         config.endpoint.worker_keep_alive_interval = Duration::from_millis(500);
         let mut cluster = Cluster::start_with(config.clone(), &[], &[]).await;
         let relay = Relay::start().await;
-        let reached = [relay.address.into()];
-        cluster.adopt_control(cluster.control_builder(control).advertise(reached).start().await.unwrap());
-        relay.lead_to(cluster.control(control).local_addr());
+        let advertised = [relay.address.into()];
+        cluster.adopt_control(cluster.control_builder(control).advertise(advertised).start().await.unwrap());
+        relay.set_target(cluster.control(control).local_addr());
         allow(cluster.control(control)).await;
         let builder = Worker::builder(tests::CLUSTER_NAME, cluster.secret.worker_credential());
         let builder = builder.id(worker).listen("127.0.0.1:0").peers([relay.address]).config(config);
@@ -185,8 +185,8 @@ impl Apart {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_published_while_the_link_is_lost_waits_for_both_ends() {
-    let Apart { cluster, relay, worker } = Apart::start("lost-link-c", "lost-link-w").await;
+async fn messages_are_queued_on_both_ends_while_link_is_down() {
+    let Relayed { cluster, relay, worker } = Relayed::start("lost-link-c", "lost-link-w").await;
     let (here, there) = (worker.topics(), cluster.control("lost-link-c").topics());
     let mut ours = soon("the worker subscribes", here.subscribe(&NUMBERS)).await.unwrap();
     let mut theirs = there.subscribe(&NUMBERS.at("plant/back")).await.unwrap();
@@ -213,7 +213,7 @@ async fn what_is_published_while_the_link_is_lost_waits_for_both_ends() {
         for number in 51..=100 {
             there.publish("plant/numbers", &NUMBERS, &number).await.unwrap();
         }
-        relay.mend();
+        relay.heal();
     };
     tokio::join!(publishes, meanwhile);
     assert_eq!(read_to(&mut ours, 100).await, (1..=100).collect::<Vec<u32>>());
@@ -223,8 +223,8 @@ async fn what_is_published_while_the_link_is_lost_waits_for_both_ends() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn behind_a_slow_link_a_subscriber_hears_what_it_has_lost_and_holds_up_no_other_one() {
-    let Apart { cluster, relay, worker } = Apart::start("slow-link-c", "slow-link-w").await;
+async fn slow_link_reports_missed_messages_and_blocks_no_other_subscriber() {
+    let Relayed { cluster, relay, worker } = Relayed::start("slow-link-c", "slow-link-w").await;
     let (here, there) = (worker.topics(), cluster.control("slow-link-c").topics());
     let mut pictures = soon("the worker subscribes", here.subscribe(&PICTURES)).await.unwrap();
     let mut heat = here.subscribe(&HEAT).await.unwrap();
@@ -250,7 +250,7 @@ async fn behind_a_slow_link_a_subscriber_hears_what_it_has_lost_and_holds_up_no_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_control_node_of_an_earlier_version_is_named_until_the_worker_has_another_one() {
+async fn topics_are_unsupported_until_worker_leaves_older_control_node() {
     let mut cluster = Cluster::start(&[], &[]).await;
     cluster.adopt_control(cluster.control_builder("early-c1").speaking(3).start().await.unwrap());
     cluster.add_worker("early-w").await;
@@ -280,7 +280,7 @@ async fn a_control_node_of_an_earlier_version_is_named_until_the_worker_has_anot
 job_class! { struct Measure = "measure", version 1 { request: u32 => f32, error: AnyError } }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn handlers_of_a_worker_publish_too() {
+async fn worker_handlers_can_publish() {
     let mut cluster = Cluster::start(&["handler-c"], &[]).await;
     let builder = cluster.worker_builder("handler-w");
     let topics = builder.topics();

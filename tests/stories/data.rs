@@ -7,18 +7,18 @@ use phalanx_drivers::files::FilesClient;
 use phalanx_drivers::kv::{Condition, KvClient};
 use tests::within;
 
-use crate::{WORKER, tell};
+use crate::{WORKER, run_with_each_fault};
 
 /// The timeout for transferring a gigabyte in a debug build while other tests run.
 const LARGE_DEADLINE: Duration = Duration::from_secs(300);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn data_is_put_got_and_deleted() {
-    tell(async |stage, blow| {
-        let data = KvClient::new(stage.worker(WORKER).await);
+async fn key_is_put_read_and_deleted() {
+    run_with_each_fault(async |fixture, fault| {
+        let data = KvClient::new(fixture.worker(WORKER).await);
         assert_eq!(data.get("key").await, Ok(None));
         let version = data.put("key", "value").await.unwrap();
-        stage.strike(WORKER, blow).await;
+        fixture.inject(WORKER, fault).await;
         let got = data.get("key").await.unwrap().unwrap();
         assert_eq!(
             (got.version, &got.value[..]),
@@ -38,18 +38,20 @@ fn content(length: usize) -> Vec<u8> {
     bytes
 }
 
-async fn files(bytes: usize) {
-    tell(async |stage, blow| {
-        let (from, back) = (stage.local().join("from"), stage.local().join("back"));
+async fn check_round_trip(bytes: usize) {
+    run_with_each_fault(async |fixture, fault| {
+        let (from, back) = (fixture.local().join("from"), fixture.local().join("back"));
         let content = content(bytes);
         fs::write(&from, &content).unwrap();
-        let files = FilesClient::new(stage.worker(WORKER).await);
-        let put = async { files.put(&from, "data", "file").await };
+        let check_round_trip = FilesClient::new(fixture.worker(WORKER).await);
+        let put = async { check_round_trip.put(&from, "data", "file").await };
         let put = within(LARGE_DEADLINE, "the upload completes", put).await.unwrap();
         assert_eq!(put.bytes, bytes as u64);
-        stage.strike(WORKER, blow).await;
-        assert!(fs::read(stage.served(WORKER).join("file")).unwrap() == content);
-        within(LARGE_DEADLINE, "the download completes", files.get("data", "file", &back)).await.unwrap();
+        fixture.inject(WORKER, fault).await;
+        assert!(fs::read(fixture.served(WORKER).join("file")).unwrap() == content);
+        within(LARGE_DEADLINE, "the download completes", check_round_trip.get("data", "file", &back))
+            .await
+            .unwrap();
         assert!(fs::read(&back).unwrap() == content);
         fs::remove_file(&back).unwrap();
     })
@@ -57,18 +59,18 @@ async fn files(bytes: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_file_of_500_bytes_comes_back_as_it_was() {
-    files(500).await;
+async fn file_of_500_bytes_round_trips() {
+    check_round_trip(500).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_file_of_two_megabytes_comes_back_as_it_was() {
-    files(2 << 20).await;
+async fn file_of_two_megabytes_round_trips() {
+    check_round_trip(2 << 20).await;
 }
 
 /// Takes a minute or more, so it runs only on request.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "uploads and downloads a gigabyte three times"]
-async fn a_file_of_a_gigabyte_comes_back_as_it_was() {
-    files(1 << 30).await;
+async fn file_of_one_gigabyte_round_trips() {
+    check_round_trip(1 << 30).await;
 }

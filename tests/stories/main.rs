@@ -5,20 +5,20 @@
 
 mod calls;
 mod data;
+mod fixture;
 mod node;
-mod reach;
-mod stage;
 mod tasks;
+mod unreachable_owner;
 
-use stage::{Blow, Stage};
+use fixture::{Fault, Fixture};
 
 const WORKER: &str = "worker-1";
 
 /// Runs `story` three times on one cluster, once with each [`Fault`], and repairs the cluster after each run.
-async fn tell(story: impl AsyncFn(&mut Stage, Blow)) {
-    let mut stage = Stage::start(&[WORKER]).await;
-    for blow in [Blow::None, Blow::ProxyKilled, Blow::LinkCut] {
-        story(&mut stage, blow).await;
-        stage.mend().await;
+async fn run_with_each_fault(story: impl AsyncFn(&mut Fixture, Fault)) {
+    let mut fixture = Fixture::start(&[WORKER]).await;
+    for fault in [Fault::None, Fault::OwnerKilled, Fault::LinkCut] {
+        story(&mut fixture, fault).await;
+        fixture.repair().await;
     }
 }

@@ -14,11 +14,17 @@ pub(crate) struct Node {
 impl Node {
     /// Starts a node and waits until it prints its listen address. `setting` holds the cluster secret and the
     /// control nodes' addresses.
-    pub(crate) fn start(role: &str, name: &str, reached: &str, setting: (&str, &str), folder: &Path) -> Self {
+    pub(crate) fn start(
+        role: &str,
+        name: &str,
+        advertised: &str,
+        setting: (&str, &str),
+        directory: &Path,
+    ) -> Self {
         let (secret, peers) = setting;
         let mut process = Command::new(env!("CARGO_BIN_EXE_program-node"))
-            .args([role, secret, name, reached, peers])
-            .arg(folder)
+            .args([role, secret, name, advertised, peers])
+            .arg(directory)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()

@@ -9,16 +9,16 @@ use std::path::Path;
 use std::process::{Command, ExitCode};
 
 /// The prefixes of the environment variables that `cargo run` sets for the program it starts.
-const OF_THE_PACKAGE: [&str; 6] =
+const PACKAGE_VARIABLES: [&str; 6] =
     ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_BIN_", "CARGO_CRATE_NAME", "CARGO_PRIMARY_PACKAGE", "OUT_DIR"];
 
 /// Returns a command that runs the current toolchain's cargo in `directory`.
-pub(crate) fn cargo(folder: &Path) -> Command {
+pub(crate) fn cargo(directory: &Path) -> Command {
     let program = env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut command = Command::new(program);
-    command.current_dir(folder);
+    command.current_dir(directory);
     for (name, _) in env::vars_os() {
-        if name.to_str().is_some_and(is_of_the_package) {
+        if name.to_str().is_some_and(is_package_variable) {
             command.env_remove(name);
         }
     }
@@ -28,7 +28,7 @@ pub(crate) fn cargo(folder: &Path) -> Command {
 /// Replaces this process with `command`, which then owns the standard streams, signals and exit code. Returns
 /// only on error.
 #[cfg(unix)]
-pub(crate) fn become_it(command: &mut Command) -> Result<ExitCode, String> {
+pub(crate) fn exec(command: &mut Command) -> Result<ExitCode, String> {
     use std::os::unix::process::CommandExt;
     Err(format!("cannot run cargo: {}", command.exec()))
 }
@@ -41,8 +41,8 @@ pub(crate) fn exec(command: &mut Command) -> Result<ExitCode, String> {
     Ok(ExitCode::from(code))
 }
 
-fn is_of_the_package(name: &str) -> bool {
-    OF_THE_PACKAGE.iter().any(|start| name.starts_with(start))
+fn is_package_variable(name: &str) -> bool {
+    PACKAGE_VARIABLES.iter().any(|start| name.starts_with(start))
 }
 
 #[cfg(test)]
@@ -50,15 +50,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_belongs_to_our_package_is_not_passed_on() {
-        assert!(is_of_the_package("CARGO_PKG_NAME"));
-        assert!(is_of_the_package("CARGO_MANIFEST_DIR"));
+    fn package_variables_are_removed() {
+        assert!(is_package_variable("CARGO_PKG_NAME"));
+        assert!(is_package_variable("CARGO_MANIFEST_DIR"));
     }
 
     #[test]
-    fn what_the_user_set_is_passed_on() {
+    fn user_variables_are_kept() {
         for name in ["CARGO", "CARGO_HOME", "CARGO_TARGET_DIR", "CARGO_INCREMENTAL", "RUSTFLAGS", "PATH"] {
-            assert!(!is_of_the_package(name), "{name}");
+            assert!(!is_package_variable(name), "{name}");
         }
     }
 }

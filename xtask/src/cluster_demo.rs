@@ -7,7 +7,7 @@ use std::io::{IsTerminal, stderr};
 use std::process::ExitCode;
 
 use crate::Workspace;
-use crate::cargo::{become_it, cargo};
+use crate::cargo::{cargo, exec};
 
 /// Builds and runs the demo with `arguments`. On Unix this replaces the process, and returns only on error.
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
@@ -21,7 +21,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
         stderr().is_terminal(),
         arguments,
     ));
-    become_it(&mut command)
+    exec(&mut command)
 }
 
 /// Returns the arguments for cargo. Its progress output is shown only in a terminal, because it would clutter
@@ -38,8 +38,8 @@ fn cargo_arguments(manifest: &str, at_a_terminal: bool, arguments: &[String]) ->
 /// only if `--with` asks for them. The demo itself reports invalid arguments.
 fn features(arguments: &[String]) -> Vec<&'static str> {
     let values = arguments.iter().zip(arguments.iter().skip(1)).filter(|(option, _)| *option == "--with");
-    let parts: Vec<&str> = values.flat_map(|(_, value)| value.split(',')).collect();
-    ["wasm", "docker"].into_iter().filter(|name| parts.contains(name)).collect()
+    let scenarios: Vec<&str> = values.flat_map(|(_, value)| value.split(',')).collect();
+    ["wasm", "docker"].into_iter().filter(|name| scenarios.contains(name)).collect()
 }
 
 #[cfg(test)]
@@ -47,32 +47,36 @@ mod tests {
     use super::*;
 
     #[test]
-    fn arguments_pass_unchanged_after_the_dashes() {
+    fn arguments_are_passed_unchanged_after_the_separator() {
         let given = ["--seconds".to_owned(), "9".to_owned(), "--quiet".to_owned()];
-        let told = cargo_arguments("M", true, &given);
-        let dashes = told.iter().position(|argument| argument == "--").expect("cargo needs the separator");
-        assert_eq!(told[dashes + 1..], given);
-        assert!(!told[..dashes].contains(&"--quiet".to_owned()), "cargo's progress is shown in a terminal");
+        let arguments = cargo_arguments("M", true, &given);
+        let dashes =
+            arguments.iter().position(|argument| argument == "--").expect("cargo needs the separator");
+        assert_eq!(arguments[dashes + 1..], given);
+        assert!(
+            !arguments[..dashes].contains(&"--quiet".to_owned()),
+            "cargo's progress is shown in a terminal"
+        );
     }
 
     #[test]
-    fn drivers_are_built_in_where_they_are_asked_for() {
-        let told = |words: &str| {
-            let given: Vec<String> = words.split_whitespace().map(str::to_owned).collect();
-            let mut told = cargo_arguments("M", true, &given);
-            told.truncate(
-                told.iter().position(|argument| argument == "--").expect("cargo needs the separator"),
+    fn features_follow_the_requested_scenarios() {
+        let flags = |line: &str| {
+            let given: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
+            let mut flags = cargo_arguments("M", true, &given);
+            flags.truncate(
+                flags.iter().position(|argument| argument == "--").expect("cargo needs the separator"),
             );
-            told.retain(|argument| argument.starts_with("--features"));
-            told.join(" ")
+            flags.retain(|argument| argument.starts_with("--features"));
+            flags.join(" ")
         };
-        assert_eq!(told("--with all --seconds 9"), "");
-        assert_eq!(told("--with kill --with docker,jobs"), "--features=docker");
-        assert_eq!(told("--with docker,wasm --with"), "--features=wasm --features=docker");
+        assert_eq!(flags("--with all --seconds 9"), "");
+        assert_eq!(flags("--with kill --with docker,jobs"), "--features=docker");
+        assert_eq!(flags("--with docker,wasm --with"), "--features=wasm --features=docker");
     }
 
     #[test]
-    fn a_log_is_spared_the_progress() {
+    fn cargo_is_quiet_outside_a_terminal() {
         assert!(cargo_arguments("M", false, &[]).contains(&"--quiet".to_owned()));
     }
 }

@@ -23,36 +23,36 @@ const LINES_SHOWN: usize = 40;
 
 /// The command-line options of `cargo xtask fuzz`.
 #[derive(Debug, PartialEq, Eq)]
-struct Asked {
+struct Options {
     seconds: u32,
     /// The targets to run. Empty means all.
     targets: Vec<String>,
 }
 
-impl Asked {
+impl Options {
     fn parse(arguments: &[String]) -> Result<Self, String> {
-        let mut asked = Self { seconds: SECONDS, targets: Vec::new() };
+        let mut options = Self { seconds: SECONDS, targets: Vec::new() };
         let mut rest = arguments.iter();
         while let Some(argument) = rest.next() {
             match argument.as_str() {
                 "--seconds" => {
                     let seconds =
                         rest.next().and_then(|number| number.parse().ok()).filter(|seconds| *seconds > 0);
-                    asked.seconds = seconds.ok_or("--seconds needs a positive integer")?;
+                    options.seconds = seconds.ok_or("--seconds needs a positive integer")?;
                 }
                 option if option.starts_with('-') => {
                     return Err(format!(
                         "unknown option {option:?}; usage: cargo xtask fuzz [--seconds N] [TARGET]…"
                     ));
                 }
-                target => asked.targets.push(target.to_owned()),
+                target => options.targets.push(target.to_owned()),
             }
         }
-        Ok(asked)
+        Ok(options)
     }
 
     /// Returns the requested targets. Fails if one of them is not in `all`.
-    fn of(&self, all: Vec<String>) -> Result<Vec<String>, String> {
+    fn select(&self, all: Vec<String>) -> Result<Vec<String>, String> {
         match self.targets.iter().find(|target| !all.contains(target)) {
             Some(unknown) => Err(format!("unknown target {unknown:?}; the targets are {}", all.join(", "))),
             None if self.targets.is_empty() => Ok(all),
@@ -63,14 +63,14 @@ impl Asked {
 
 /// Runs the targets in parallel, one per core. Fails if any of them finds a failing input.
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
-    let asked = Asked::parse(arguments)?;
-    let folder = Workspace::load()?.root.join("fuzz");
-    let targets = asked.of(targets(&folder)?)?;
+    let options = Options::parse(arguments)?;
+    let directory = Workspace::load()?.root.join("fuzz");
+    let targets = options.select(targets(&directory)?)?;
     eprintln!(
         "fuzz: building in release mode (targets: {}); the first build takes a few minutes",
         targets.len()
     );
-    let mut build = cargo(&folder);
+    let mut build = cargo(&directory);
     build.args(["build", "--release", "--quiet", "--locked"]);
     build.args(targets.iter().flat_map(|target| ["--bin", target]));
     let built = build.status().map_err(|error| format!("cannot run cargo: {error}"))?;
@@ -79,31 +79,31 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     }
     let waiting = Mutex::new(VecDeque::from(targets));
     let next = || waiting.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
-    let found = Mutex::new(Vec::new());
+    let failed = Mutex::new(Vec::new());
     thread::scope(|scope| {
         for _ in 0..thread::available_parallelism().map_or(1, usize::from) {
             scope.spawn(|| {
                 while let Some(target) = next() {
-                    if let Err(what) = feed(&folder, &target, asked.seconds) {
-                        eprintln!("{target}: FAILED:\n{what}");
-                        found.lock().unwrap_or_else(PoisonError::into_inner).push(target);
+                    if let Err(output) = run_target(&directory, &target, options.seconds) {
+                        eprintln!("{target}: FAILED:\n{output}");
+                        failed.lock().unwrap_or_else(PoisonError::into_inner).push(target);
                     }
                 }
             });
         }
     });
-    let found = found.into_inner().unwrap_or_else(PoisonError::into_inner);
-    if found.is_empty() {
+    let failed = failed.into_inner().unwrap_or_else(PoisonError::into_inner);
+    if failed.is_empty() {
         return Ok(ExitCode::SUCCESS);
     }
-    Err(format!("fuzzing failed for {}; see fuzz/README.md for how to reproduce it", found.join(", ")))
+    Err(format!("fuzzing failed for {}; see fuzz/README.md for how to reproduce it", failed.join(", ")))
 }
 
 /// Returns the sorted names of the targets, taken from their file names.
-fn targets(folder: &Path) -> Result<Vec<String>, String> {
-    let folder = folder.join("fuzz_targets");
-    let files =
-        std::fs::read_dir(&folder).map_err(|error| format!("cannot read {}: {error}", folder.display()))?;
+fn targets(directory: &Path) -> Result<Vec<String>, String> {
+    let directory = directory.join("fuzz_targets");
+    let files = std::fs::read_dir(&directory)
+        .map_err(|error| format!("cannot read {}: {error}", directory.display()))?;
     let names = files.flatten().filter_map(|file| file.path().file_stem()?.to_str().map(str::to_owned));
     let mut names: Vec<String> = names.collect();
     names.sort();
@@ -111,13 +111,13 @@ fn targets(folder: &Path) -> Result<Vec<String>, String> {
 }
 
 /// Fuzzes `target` for `seconds`. On failure, returns the last lines of its output.
-fn feed(folder: &Path, target: &str, seconds: u32) -> Result<(), String> {
+fn run_target(directory: &Path, target: &str, seconds: u32) -> Result<(), String> {
     let corpus = format!("corpus/{target}");
-    for place in [&*corpus, "artifacts"] {
-        std::fs::create_dir_all(folder.join(place))
-            .map_err(|error| format!("cannot create {place}: {error}"))?;
+    for path in [&*corpus, "artifacts"] {
+        std::fs::create_dir_all(directory.join(path))
+            .map_err(|error| format!("cannot create {path}: {error}"))?;
     }
-    let mut command = cargo(folder);
+    let mut command = cargo(directory);
     command.args(["run", "--release", "--quiet", "--locked", "--bin", target, "--", &corpus]);
     command.args([
         "-artifact_prefix=artifacts/",
@@ -126,12 +126,12 @@ fn feed(folder: &Path, target: &str, seconds: u32) -> Result<(), String> {
     ]);
     let output = command.args(LIMITS).stdin(Stdio::null()).output();
     let output = output.map_err(|error| format!("cannot run cargo: {error}"))?;
-    let said = String::from_utf8_lossy(&output.stderr);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     if !output.status.success() {
-        let lines: Vec<&str> = said.lines().collect();
+        let lines: Vec<&str> = stderr.lines().collect();
         return Err(lines[lines.len().saturating_sub(LINES_SHOWN)..].join("\n"));
     }
-    let inputs = said.lines().find_map(|line| line.strip_prefix(INPUTS)).map_or("?", str::trim);
+    let inputs = stderr.lines().find_map(|line| line.strip_prefix(INPUTS)).map_or("?", str::trim);
     println!("{target:12} {inputs:>12} inputs in {seconds} s, no failures");
     Ok(())
 }
@@ -140,35 +140,35 @@ fn feed(folder: &Path, target: &str, seconds: u32) -> Result<(), String> {
 mod tests {
     use super::*;
 
-    fn asked(words: &str) -> Result<Asked, String> {
-        Asked::parse(&words.split_whitespace().map(str::to_owned).collect::<Vec<_>>())
+    fn parsed(line: &str) -> Result<Options, String> {
+        Options::parse(&line.split_whitespace().map(str::to_owned).collect::<Vec<_>>())
     }
 
     #[test]
-    fn what_is_asked_for_is_read_or_refused() {
-        assert_eq!(asked(""), Ok(Asked { seconds: SECONDS, targets: Vec::new() }));
+    fn options_are_parsed_or_rejected() {
+        assert_eq!(parsed(""), Ok(Options { seconds: SECONDS, targets: Vec::new() }));
         let both = ["frame", "gossip"].map(str::to_owned).to_vec();
-        assert_eq!(asked("frame --seconds 600 gossip"), Ok(Asked { seconds: 600, targets: both }));
+        assert_eq!(parsed("frame --seconds 600 gossip"), Ok(Options { seconds: 600, targets: both }));
         for wrong in ["--seconds", "--seconds 0", "--seconds soon", "--minutes 1"] {
-            assert!(asked(wrong).is_err(), "{wrong}");
+            assert!(parsed(wrong).is_err(), "{wrong}");
         }
     }
 
     #[test]
-    fn only_targets_that_are_there_run() {
+    fn only_existing_targets_are_selected() {
         let all = || ["frame", "gossip"].map(str::to_owned).to_vec();
-        assert_eq!(asked("").and_then(|asked| asked.of(all())), Ok(all()));
-        assert_eq!(asked("gossip").and_then(|asked| asked.of(all())), Ok(vec!["gossip".to_owned()]));
+        assert_eq!(parsed("").and_then(|options| options.select(all())), Ok(all()));
+        assert_eq!(parsed("gossip").and_then(|options| options.select(all())), Ok(vec!["gossip".to_owned()]));
         assert!(
-            asked("gosip")
-                .and_then(|asked| asked.of(all()))
+            parsed("gosip")
+                .and_then(|options| options.select(all()))
                 .is_err_and(|error| error.contains("frame, gossip"))
         );
     }
 
     /// A target that is missing from `Cargo.toml` would never be built.
     #[test]
-    fn each_target_has_its_entry_and_its_line() {
+    fn each_target_is_in_the_manifest_and_the_readme() {
         let root = Workspace::load().expect("the tests run inside the workspace").root.join("fuzz");
         let read = |name| std::fs::read_to_string(root.join(name)).expect("the file exists");
         let (manifest, page) = (read("Cargo.toml"), read("README.md"));

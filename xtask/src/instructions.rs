@@ -24,7 +24,7 @@ const TABLE: &str = "docs/reference/benchmarks/instructions.md";
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     let writes = match arguments {
         [] => false,
-        [word] if word == "--write" => true,
+        [option] if option == "--write" => true,
         _ => return Err("usage: cargo xtask instructions [--write]".to_owned()),
     };
     let root = Workspace::load()?.root;
@@ -100,12 +100,14 @@ fn output(mut command: Command) -> Result<String, String> {
 /// Runs `command`, and returns the instruction count that valgrind reports.
 fn counted(mut command: Command) -> Result<u64, String> {
     let output = command.output().map_err(|error| format!("cannot run {command:?}: {error}"))?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    let count =
-        said.lines().find_map(|line| line.split_once("Collected : ")).map(|(_, count)| count.trim().parse());
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let count = stderr
+        .lines()
+        .find_map(|line| line.split_once("Collected : "))
+        .map(|(_, count)| count.trim().parse());
     count
         .and_then(Result::ok)
-        .ok_or_else(|| format!("valgrind reported no instruction count; is it installed? {}", said.trim()))
+        .ok_or_else(|| format!("valgrind reported no instruction count; is it installed? {}", stderr.trim()))
 }
 
 /// Parses a recorded table into the instruction count of each subject.
@@ -123,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_table_is_read_again() {
+    fn recorded_table_is_parsed() {
         let table =
             "| hot path | instructions | before | change |\n|---|--:|--:|--:|\n| `a/b` | 12 | – | new |\n";
         assert_eq!(read(table), BTreeMap::from([("a/b".to_owned(), 12)]));

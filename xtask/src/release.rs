@@ -19,7 +19,7 @@ const PROGRAM: &str = "phalanx";
 const PROFILE: &str = "dist";
 
 /// The files and directories that are packed with the executable, relative to the workspace root.
-const BESIDE: [&str; 4] = ["LICENSE-APACHE", "LICENSE-MIT", "README.md", "deploy"];
+const EXTRA_FILES: [&str; 4] = ["LICENSE-APACHE", "LICENSE-MIT", "README.md", "deploy"];
 
 /// The required cargo subcommands and their packages. They produce the dependency lists that users audit a
 /// release with.
@@ -45,7 +45,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     };
     let workspace = Workspace::load()?;
     for (command, package) in TOOLS {
-        said(cargo(&workspace.root).args([command, "--help"]))
+        stdout_of(cargo(&workspace.root).args([command, "--help"]))
             .map_err(|_| format!("{package} is not installed: run `cargo install --locked {package}`"))?;
     }
     if !git(&workspace.root, &["status", "--porcelain"])?.is_empty() {
@@ -61,18 +61,19 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
         time,
         workspace,
     };
-    let folder = release.workspace.target.join(format!("release-{}", release.version));
+    let directory = release.workspace.target.join(format!("release-{}", release.version));
     // Remove the output of an earlier run.
-    let _ = fs::remove_dir_all(&folder);
-    fs::create_dir_all(&folder).map_err(|error| format!("cannot create {}: {error}", folder.display()))?;
+    let _ = fs::remove_dir_all(&directory);
+    fs::create_dir_all(&directory)
+        .map_err(|error| format!("cannot create {}: {error}", directory.display()))?;
     let program = release.build()?;
-    let parts = release.list_parts(&folder)?;
-    let archive = release.pack(&program, &folder)?;
-    let sums = said(Command::new("sha256sum").args([&archive, &parts]).current_dir(&folder))?;
-    fs::write(folder.join("SHA256SUMS"), &sums)
+    let sbom = release.write_sbom(&directory)?;
+    let archive = release.pack(&program, &directory)?;
+    let sums = stdout_of(Command::new("sha256sum").args([&archive, &sbom]).current_dir(&directory))?;
+    fs::write(directory.join("SHA256SUMS"), &sums)
         .map_err(|error| format!("cannot write SHA256SUMS: {error}"))?;
     print!("{sums}");
-    println!("{}", folder.display());
+    println!("{}", directory.display());
     Ok(ExitCode::SUCCESS)
 }
 
@@ -84,10 +85,10 @@ impl Release {
         command.env("SOURCE_DATE_EPOCH", &self.time).env("RUSTFLAGS", self.flags());
         let name = self.profile.to_uppercase().replace('-', "_");
         command.env(format!("CARGO_PROFILE_{name}_STRIP"), "symbols");
-        run_it(&mut command)?;
+        run_command(&mut command)?;
         // Cargo puts the output of the `dev` profile in `debug`.
-        let folder = if self.profile == "dev" { "debug" } else { &self.profile };
-        Ok(self.workspace.target.join(folder).join(PROGRAM))
+        let directory = if self.profile == "dev" { "debug" } else { &self.profile };
+        Ok(self.workspace.target.join(directory).join(PROGRAM))
     }
 
     /// Returns the compiler flags that replace this machine's paths, which would otherwise appear in the
@@ -97,14 +98,15 @@ impl Release {
         let registry = std::env::var_os("CARGO_HOME").map_or_else(|| home.join(".cargo"), PathBuf::from);
         let builds = std::env::var_os("CARGO_BUILD_BUILD_DIR").map(PathBuf::from);
         // If several prefixes match, rustc uses the last one.
-        let folders = [(registry, "/cargo"), (self.workspace.root.clone(), "/phalanx")];
-        let of_builds = [Some(self.workspace.target.clone()), builds];
-        let folders = folders.into_iter().chain(of_builds.into_iter().flatten().map(|path| (path, "/build")));
-        folders.map(|(from, to)| format!("--remap-path-prefix={}={to} ", from.display())).collect()
+        let prefixes = [(registry, "/cargo"), (self.workspace.root.clone(), "/phalanx")];
+        let build_directories = [Some(self.workspace.target.clone()), builds];
+        let prefixes =
+            prefixes.into_iter().chain(build_directories.into_iter().flatten().map(|path| (path, "/build")));
+        prefixes.map(|(from, to)| format!("--remap-path-prefix={}={to} ", from.display())).collect()
     }
 
     /// Writes the CycloneDX bill of materials to `directory`, and returns its file name.
-    fn list_parts(&self, folder: &Path) -> Result<String, String> {
+    fn write_sbom(&self, directory: &Path) -> Result<String, String> {
         let package = self.workspace.packages.iter().find(|package| package.name == PACKAGE);
         let manifest = &package.ok_or("cannot find the phalanx-cli package in the workspace")?.manifest_path;
         let name = format!("{PROGRAM}-{}.cdx", self.version);
@@ -118,7 +120,7 @@ impl Release {
             "--override-filename",
             &name,
         ]);
-        run_it(command.arg("--manifest-path").arg(manifest).env("SOURCE_DATE_EPOCH", &self.time))?;
+        run_command(command.arg("--manifest-path").arg(manifest).env("SOURCE_DATE_EPOCH", &self.time))?;
         let name = format!("{name}.json");
         // cargo-cyclonedx writes a file next to the manifest of every workspace package that the CLI depends
         // on.
@@ -126,10 +128,10 @@ impl Release {
             let written = package.manifest_path.with_file_name(&name);
             if package.name == PACKAGE {
                 let failed = |error| format!("cannot copy {name}: {error}");
-                let parts = fs::read_to_string(&written).map_err(failed)?;
+                let sbom = fs::read_to_string(&written).map_err(failed)?;
                 // The file identifies the workspace's crates by their local paths.
-                let parts = parts.replace(&*self.workspace.root.to_string_lossy(), "/phalanx");
-                fs::write(folder.join(&name), parts).map_err(failed)?;
+                let sbom = sbom.replace(&*self.workspace.root.to_string_lossy(), "/phalanx");
+                fs::write(directory.join(&name), sbom).map_err(failed)?;
             }
             // This fails for a package that got no file.
             let _ = fs::remove_file(written);
@@ -139,45 +141,45 @@ impl Release {
 
     /// Packs the executable and the extra files, and returns the archive's name. File order, owners and times
     /// are fixed, so that the archive is reproducible.
-    fn pack(&self, program: &Path, folder: &Path) -> Result<String, String> {
+    fn pack(&self, program: &Path, directory: &Path) -> Result<String, String> {
         let name = format!("{PROGRAM}-{}-{}", self.version, self.target);
         let archive = format!("{name}.tar.gz");
         let mut command = Command::new("tar");
         command.args(["--sort=name", "--owner=0", "--group=0", "--numeric-owner", "--mode=u=rwX,go=rX"]);
         command.args([format!("--mtime=@{}", self.time), format!("--transform=s,^,{name}/,")]);
-        command.args(["--use-compress-program=gzip -n", "--create", "--file"]).arg(folder.join(&archive));
+        command.args(["--use-compress-program=gzip -n", "--create", "--file"]).arg(directory.join(&archive));
         command.arg("--directory").arg(program.parent().unwrap_or(program)).arg(PROGRAM);
-        run_it(command.arg("--directory").arg(&self.workspace.root).args(BESIDE))?;
+        run_command(command.arg("--directory").arg(&self.workspace.root).args(EXTRA_FILES))?;
         Ok(archive)
     }
 }
 
 fn version(workspace: &Workspace) -> Result<String, String> {
-    let output = said(cargo(&workspace.root).args(["pkgid", "--package", PACKAGE]))?;
+    let output = stdout_of(cargo(&workspace.root).args(["pkgid", "--package", PACKAGE]))?;
     let version = output.trim().rsplit(['#', '@']).next().unwrap_or_default();
     Ok(version.to_owned())
 }
 
 /// Returns the host's target triple, as reported by rustc.
 fn host(root: &Path) -> Result<String, String> {
-    let output = said(Command::new("rustc").arg("-vV").current_dir(root))?;
+    let output = stdout_of(Command::new("rustc").arg("-vV").current_dir(root))?;
     let host = output.lines().find_map(|line| line.strip_prefix("host: "));
     host.map(str::to_owned)
         .ok_or_else(|| "cannot find the host triple in the output of `rustc -vV`".to_owned())
 }
 
 fn git(root: &Path, arguments: &[&str]) -> Result<String, String> {
-    Ok(said(Command::new("git").arg("-C").arg(root).args(arguments))?.trim().to_owned())
+    Ok(stdout_of(Command::new("git").arg("-C").arg(root).args(arguments))?.trim().to_owned())
 }
 
 /// Runs a command without capturing its output.
-fn run_it(command: &mut Command) -> Result<(), String> {
+fn run_command(command: &mut Command) -> Result<(), String> {
     let status = command.status().map_err(|error| format!("cannot run {command:?}: {error}"))?;
     if status.success() { Ok(()) } else { Err(format!("{command:?} failed: {status}")) }
 }
 
 /// Runs a command, and returns its stdout.
-fn said(command: &mut Command) -> Result<String, String> {
+fn stdout_of(command: &mut Command) -> Result<String, String> {
     let output = command.output().map_err(|error| format!("cannot run {command:?}: {error}"))?;
     if !output.status.success() {
         return Err(format!("{command:?} failed: {}", String::from_utf8_lossy(&output.stderr).trim()));

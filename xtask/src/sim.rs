@@ -8,18 +8,18 @@ use std::path::Path;
 use std::process::{Command, ExitCode};
 
 use crate::Workspace;
-use crate::cargo::{become_it, cargo};
+use crate::cargo::{cargo, exec};
 
 /// The extra compiler flags that allow seeding tokio's random number generator.
 const SEEDED: &str = "--cfg tokio_unstable";
 
 /// The extra compiler flags for a seeded build that also contains the mutants.
-const PLANTED: &str = "--cfg tokio_unstable --cfg phalanx_planted";
+const WITH_MUTANTS: &str = "--cfg tokio_unstable --cfg phalanx_planted";
 
 /// The mutants in code that the simulator does not run, each with the test that must detect it. These tests
 /// simulate MQTT clients on several nodes.
 const IN_TESTS: [(&str, &str); 1] =
-    [("no-marks", "moving::a_client_that_hops_between_nodes_gets_each_message")];
+    [("no-marks", "migration::client_that_moves_between_nodes_gets_every_message")];
 
 /// Builds and runs the simulator with `arguments`. On Unix this replaces the process, and returns only on
 /// error.
@@ -36,7 +36,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
         command.arg("--quiet");
     }
     if arguments.iter().any(|argument| argument == "--mutants" || argument == "--mutant") {
-        plant(&mut command, &root);
+        build_with_mutants(&mut command, &root);
         let named: Vec<&str> =
             arguments.windows(2).filter(|pair| pair[0] == "--mutant").map(|pair| &*pair[1]).collect();
         for (name, test) in IN_TESTS.iter().filter(|(name, _)| named.is_empty() || named.contains(name)) {
@@ -48,32 +48,32 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     } else {
         build_with(&mut command, SEEDED, &root.join("target/seeded"));
     }
-    become_it(command.arg("--").args(arguments))
+    exec(command.arg("--").args(arguments))
 }
 
 /// Configures a cargo command to build with the mutants.
-fn plant(command: &mut Command, root: &Path) {
-    build_with(command, PLANTED, &root.join("target/planted"));
+fn build_with_mutants(command: &mut Command, root: &Path) {
+    build_with(command, WITH_MUTANTS, &root.join("target/planted"));
 }
 
 /// Configures a cargo command to build with extra compiler flags, in a separate target directory.
-fn build_with(command: &mut Command, added: &str, folder: &Path) {
+fn build_with(command: &mut Command, added: &str, directory: &Path) {
     let flags = std::env::var("RUSTFLAGS").map_or(added.to_owned(), |flags| format!("{flags} {added}"));
-    command.env("RUSTFLAGS", flags).arg("--target-dir").arg(folder);
+    command.env("RUSTFLAGS", flags).arg("--target-dir").arg(directory);
 }
 
 /// Checks that `test` passes without the mutant `name`, and fails with it.
 fn find_by_test(root: &Path, name: &str, test: &str) -> Result<(), String> {
-    for planted in ["", name] {
+    for mutant in ["", name] {
         let mut command = cargo(root);
         command.args(["test", "--quiet", "--package", "phalanx-mqtt", "--test", "clients"]);
-        plant(&mut command, root);
-        command.args(["--", "--exact", test]).env("PHALANX_PLANTED", planted);
+        build_with_mutants(&mut command, root);
+        command.args(["--", "--exact", test]).env("PHALANX_PLANTED", mutant);
         let output = command.output().map_err(|error| format!("cannot run cargo: {error}"))?;
-        if output.status.success() != planted.is_empty() {
-            let said = String::from_utf8_lossy(&output.stdout);
+        if output.status.success() != mutant.is_empty() {
+            let stdout = String::from_utf8_lossy(&output.stdout);
             return Err(format!(
-                "the test {test} had an unexpected result with the mutant {planted:?}:\n{said}"
+                "the test {test} had an unexpected result with the mutant {mutant:?}:\n{stdout}"
             ));
         }
     }

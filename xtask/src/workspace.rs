@@ -68,14 +68,14 @@ impl Workspace {
     }
 
     /// Returns a package's directory relative to the workspace root, with forward slashes.
-    pub(crate) fn folder(&self, package: &Package) -> String {
-        let folder = package.manifest_path.parent().unwrap_or(&self.root);
-        folder.strip_prefix(&self.root).unwrap_or(folder).to_string_lossy().replace('\\', "/")
+    pub(crate) fn directory(&self, package: &Package) -> String {
+        let directory = package.manifest_path.parent().unwrap_or(&self.root);
+        directory.strip_prefix(&self.root).unwrap_or(directory).to_string_lossy().replace('\\', "/")
     }
 
     /// Returns whether a package is in `crates/`, which holds the released code.
     pub(crate) fn is_in_crates(&self, package: &Package) -> bool {
-        self.folder(package).starts_with("crates/")
+        self.directory(package).starts_with("crates/")
     }
 
     /// Returns the length of the longest chain of workspace packages that `package` depends on.
@@ -121,7 +121,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn libraries_come_in_the_order_of_their_layers() {
+    fn libraries_are_sorted_by_layer() {
         let mut demo = package("demo", &["top"]);
         demo.manifest_path = "/w/demo/Cargo.toml".into();
         let workspace = workspace(vec![
@@ -135,7 +135,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn metadata_is_understood() {
+    fn metadata_is_parsed() {
         let workspace: Workspace = serde_json::from_str(
             r#"{"packages": [{"name": "a", "manifest_path": "/w/crates/a/Cargo.toml", "id": "path+a",
                  "dependencies": [{"name": "b", "kind": "dev", "optional": false}, {"name": "c", "kind": null}],
@@ -144,7 +144,7 @@ pub(crate) mod tests {
         )
         .expect("the metadata has all required fields");
         let package = &workspace.packages[0];
-        assert_eq!(workspace.folder(package), "crates/a");
+        assert_eq!(workspace.directory(package), "crates/a");
         assert_eq!(package.dependencies[0].kind.as_deref(), Some("dev"));
         assert_eq!(package.dependencies[1].kind, None);
         assert!(package.is_library());

@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_print_as_they_parse() {
+    fn printed_list_parses_back() {
         let two = list(" a:1 ,\tphalanx://[::1];transport=quic\n");
         assert_eq!(two.to_string(), "phalanx://a:1,phalanx://[::1];transport=quic");
         assert_eq!(two.to_string().parse(), Ok(two));
@@ -175,21 +175,21 @@ mod tests {
     }
 
     #[test]
-    fn refusals_say_which_and_where() {
-        let refusal = |text: &str| text.parse::<AddressList>().expect_err(text);
+    fn errors_report_index_and_position() {
+        let parse_error = |text: &str| text.parse::<AddressList>().expect_err(text);
         let empty = |number, at| AddressListError::Address { number, reason: AddressError::Empty { at } };
-        assert_eq!(refusal("a,,b"), empty(2, 2));
-        assert_eq!(refusal("a,"), empty(2, 2));
-        assert_eq!(refusal(",a"), empty(1, 0));
+        assert_eq!(parse_error("a,,b"), empty(2, 2));
+        assert_eq!(parse_error("a,"), empty(2, 2));
+        assert_eq!(parse_error(",a"), empty(1, 0));
         assert_eq!(
-            refusal("a, b;c=d").to_string(),
+            parse_error("a, b;c=d").to_string(),
             "address 2 of the list: unknown parameter \"c\" at byte 5: this version supports only \
              \"transport\""
         );
     }
 
     #[test]
-    fn the_cap_holds_however_a_list_is_made() {
+    fn every_constructor_enforces_length_limit() {
         let full = vec!["a"; AddressList::LENGTH_MAX].join(",");
         assert_eq!(list(&full).len(), AddressList::LENGTH_MAX);
         let over = format!("{full},a");
@@ -200,7 +200,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_parses_or_is_refused(text in "\\PC{0,40}|([a-z]{1,4}(:[0-9]{1,3})?[, ]{1,2}){0,18}[a-z]?") {
+        fn arbitrary_text_round_trips_or_is_rejected(text in "\\PC{0,40}|([a-z]{1,4}(:[0-9]{1,3})?[, ]{1,2}){0,18}[a-z]?") {
             if let Ok(list) = text.parse::<AddressList>() {
                 prop_assert!(list.len() <= AddressList::LENGTH_MAX);
                 prop_assert_eq!(list.to_string().parse::<AddressList>(), Ok(list));
@@ -208,7 +208,7 @@ mod tests {
         }
 
         #[test]
-        fn every_list_survives_its_text_and_the_wire(list in prop::collection::vec(any_address(), 0..=16)) {
+        fn list_round_trips_through_text_and_serde(list in prop::collection::vec(any_address(), 0..=16)) {
             let list = AddressList::new(list).unwrap();
             prop_assert_eq!(list.to_string().parse::<AddressList>(), Ok(list.clone()));
             let bytes = postcard::to_stdvec(&list).unwrap();

@@ -269,12 +269,12 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn refusal(text: &str) -> HostError {
+    fn parse_error(text: &str) -> HostError {
         text.parse::<Host>().expect_err(text)
     }
 
     #[test]
-    fn hosts_of_each_kind_are_known() {
+    fn parses_each_kind_of_host() {
         assert_eq!("10.0.0.5".parse(), Ok(Host::from(Ipv4Addr::new(10, 0, 0, 5))));
         assert_eq!("[::1]".parse(), Ok(Host::from(Ipv6Addr::LOCALHOST)));
         assert_eq!("Control-1.Example.COM.".parse::<Host>().unwrap().to_string(), "control-1.example.com.");
@@ -283,25 +283,25 @@ mod tests {
     }
 
     #[test]
-    fn refusals_say_where_and_what() {
-        assert_eq!(refusal(""), HostError::Empty);
-        assert_eq!(refusal("."), HostError::EmptyLabel { at: 0 });
-        assert_eq!(refusal("a..b"), HostError::EmptyLabel { at: 2 });
-        assert_eq!(refusal("ab._tcp"), HostError::Forbidden { found: '_', at: 3 });
-        assert_eq!(refusal("ab.*"), HostError::Forbidden { found: '*', at: 3 });
-        assert_eq!(refusal("bücher.example"), HostError::Forbidden { found: 'ü', at: 1 });
-        assert_eq!(refusal("a.-b"), HostError::EdgeHyphen { at: 2 });
-        assert_eq!(refusal("a.b-.c"), HostError::EdgeHyphen { at: 3 });
-        assert_eq!(refusal("10.0.0.256"), HostError::NotIpv4);
-        assert_eq!(refusal("1.2.3"), HostError::NotIpv4);
-        assert_eq!(refusal("[10.0.0.1]"), HostError::NotIpv6);
-        assert_eq!(refusal("[fe80::1%eth0]"), HostError::NotIpv6);
-        assert_eq!(refusal("[::1"), HostError::NotIpv6);
-        assert_eq!(refusal("::1"), HostError::Ipv6WithoutBrackets);
+    fn errors_report_position_and_cause() {
+        assert_eq!(parse_error(""), HostError::Empty);
+        assert_eq!(parse_error("."), HostError::EmptyLabel { at: 0 });
+        assert_eq!(parse_error("a..b"), HostError::EmptyLabel { at: 2 });
+        assert_eq!(parse_error("ab._tcp"), HostError::Forbidden { found: '_', at: 3 });
+        assert_eq!(parse_error("ab.*"), HostError::Forbidden { found: '*', at: 3 });
+        assert_eq!(parse_error("bücher.example"), HostError::Forbidden { found: 'ü', at: 1 });
+        assert_eq!(parse_error("a.-b"), HostError::EdgeHyphen { at: 2 });
+        assert_eq!(parse_error("a.b-.c"), HostError::EdgeHyphen { at: 3 });
+        assert_eq!(parse_error("10.0.0.256"), HostError::NotIpv4);
+        assert_eq!(parse_error("1.2.3"), HostError::NotIpv4);
+        assert_eq!(parse_error("[10.0.0.1]"), HostError::NotIpv6);
+        assert_eq!(parse_error("[fe80::1%eth0]"), HostError::NotIpv6);
+        assert_eq!(parse_error("[::1"), HostError::NotIpv6);
+        assert_eq!(parse_error("::1"), HostError::Ipv6WithoutBrackets);
     }
 
     #[test]
-    fn lengths_end_where_the_rfc_says() {
+    fn length_limits_match_rfc_1035() {
         let label = "a".repeat(63);
         let longest = format!("{label}.{label}.{label}.{}", "a".repeat(61));
         assert_eq!(longest.len(), DnsName::LENGTH_MAX);
@@ -313,20 +313,20 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_parses_or_is_refused(text in "\\PC{0,40}|[a-zA-Z0-9._:\\[\\]-]{0,40}") {
+        fn arbitrary_text_round_trips_or_is_rejected(text in "\\PC{0,40}|[a-zA-Z0-9._:\\[\\]-]{0,40}") {
             if let Ok(host) = text.parse::<Host>() {
                 prop_assert_eq!(host.to_string().parse::<Host>(), Ok(host));
             }
         }
 
         #[test]
-        fn every_ip_is_a_host(ip: IpAddr) {
+        fn ip_host_round_trips_through_text(ip: IpAddr) {
             let host = Host::from(ip);
             prop_assert_eq!(host.to_string().parse::<Host>(), Ok(host));
         }
 
         #[test]
-        fn serde_refuses_what_the_parser_refuses(text in "[a-z0-9.:\\[\\]_-]{0,20}") {
+        fn serde_and_parser_reject_the_same_input(text in "[a-z0-9.:\\[\\]_-]{0,20}") {
             let bytes = postcard::to_stdvec(&text).unwrap();
             prop_assert_eq!(postcard::from_bytes::<Host>(&bytes).ok(), text.parse().ok());
         }

@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_say_where() {
+    fn errors_report_position_and_cause() {
         assert_eq!(NodeId::new("a b"), Err(NodeIdError::Forbidden { found: ' ', at: 1 }));
         assert_eq!(NodeId::new(""), Err(NodeIdError::Empty));
         assert_eq!(NodeId::new(&"x".repeat(65)), Err(NodeIdError::TooLong { length: 65 }));
@@ -297,7 +297,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_parses_or_is_refused(text in ".{0,80}") {
+        fn arbitrary_text_round_trips_or_is_rejected(text in ".{0,80}") {
             if let Ok(id) = NodeId::new(&text) {
                 prop_assert_eq!(id.as_str(), text.as_str());
                 prop_assert_eq!(id.to_string().parse::<NodeId>().unwrap(), id);
@@ -312,7 +312,7 @@ mod tests {
         }
 
         #[test]
-        fn serde_refuses_what_the_parser_refuses(text in ".{0,80}") {
+        fn serde_and_parser_reject_the_same_input(text in ".{0,80}") {
             let bytes = postcard::to_stdvec(&text).unwrap();
             prop_assert_eq!(postcard::from_bytes::<NodeId>(&bytes).is_ok(), NodeId::new(&text).is_ok());
         }

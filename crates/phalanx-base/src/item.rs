@@ -220,7 +220,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn an_item_answers_for_its_keys() {
+    fn item_exposes_keys_and_values() {
         let item = Item::new("disk").unwrap().with_key("ssd").unwrap().with_value("size", "2 TB").unwrap();
         assert_eq!(item.to_string(), "disk;ssd;size=2%20TB");
         assert_eq!((item.value("size"), item.value("ssd"), item.value("raid")), (Some("2 TB"), None, None));
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_are_checked_however_an_item_is_made() {
+    fn every_constructor_enforces_limits() {
         let item = || Item::new("a").unwrap();
         assert_eq!(Item::new(""), Err(ItemError::Empty { part: ItemPart::Name }));
         assert_eq!(item().with_key(""), Err(ItemError::Empty { part: ItemPart::Key }));
@@ -255,7 +255,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_parts_survive_their_text(
+        fn arbitrary_item_round_trips_through_text(
             name in "(?s).{1,12}", key in "(?s).{1,12}", other in "(?s).{1,12}", value in "(?s).{0,12}"
         ) {
             prop_assume!(key != other);

@@ -64,8 +64,8 @@ impl<'a> Piece<'a> {
 }
 
 /// Escapes a name, key or value and appends it to `text`.
-pub(crate) fn escape_into(part: &str, text: &mut String) {
-    for c in part.chars() {
+pub(crate) fn escape_into(component: &str, text: &mut String) {
+    for c in component.chars() {
         if !(matches!(c, ',' | ';' | '=' | '%') || c.is_whitespace() || c.is_control()) {
             text.push(c);
             continue;

@@ -125,7 +125,7 @@ impl Labels {
     pub fn update(&mut self, item: Item) -> Result<Option<Item>, LabelsError> {
         let mut items = self.items.clone();
         let replaced = match items.iter().position(|own| own.name() == item.name()) {
-            Some(place) => Some(std::mem::replace(&mut items[place], item)),
+            Some(index) => Some(std::mem::replace(&mut items[index], item)),
             None => {
                 items.push(item);
                 None
@@ -145,8 +145,8 @@ impl Labels {
 
     /// Removes and returns the item with the given name.
     pub fn remove(&mut self, name: &str) -> Option<Item> {
-        let place = self.items.iter().position(|item| item.name() == name)?;
-        Some(self.items.remove(place))
+        let index = self.items.iter().position(|item| item.name() == name)?;
+        Some(self.items.remove(index))
     }
 
     /// Creates labels from uniquely named items, checking the count and length limits.
@@ -183,8 +183,8 @@ impl Labels {
 
     fn print(&self) -> String {
         let mut text = String::new();
-        for (place, item) in self.items.iter().enumerate() {
-            if place > 0 {
+        for (index, item) in self.items.iter().enumerate() {
+            if index > 0 {
                 text.push(',');
             }
             item.print_into(&mut text);
@@ -242,12 +242,12 @@ mod tests {
         text.parse().expect(text)
     }
 
-    fn refusal(text: &str) -> LabelsError {
+    fn parse_error(text: &str) -> LabelsError {
         text.parse::<Labels>().expect_err(text)
     }
 
     #[test]
-    fn labels_answer_for_their_items() {
+    fn labels_expose_their_items() {
         let labels = labels("core;group=group1;master, meta2;labelA=1");
         assert_eq!(labels.items().len(), 2);
         assert_eq!(labels.item("core").and_then(|item| item.value("group")), Some("group1"));
@@ -274,30 +274,30 @@ mod tests {
     }
 
     #[test]
-    fn refusals_say_where_and_what() {
+    fn errors_report_position_and_cause() {
         let empty = |at, part| LabelsError::Item { at, reason: ItemError::Empty { part } };
-        assert_eq!(refusal("a,,b"), empty(2, ItemPart::Name));
-        assert_eq!(refusal("a, "), empty(3, ItemPart::Name));
-        assert_eq!(refusal("a;"), empty(2, ItemPart::Key));
-        assert_eq!(refusal("a; =v"), empty(3, ItemPart::Key));
-        assert_eq!(refusal("ä,a=1"), LabelsError::NameWithValue { at: 4 });
-        assert_eq!(refusal("a;k=1=2"), LabelsError::Forbidden { found: '=', at: 5 });
-        assert_eq!(refusal("a;k=1\u{7}2"), LabelsError::Forbidden { found: '\u{7}', at: 5 });
-        assert_eq!(refusal("a;k=%2"), LabelsError::Escape { at: 4 });
-        assert_eq!(refusal("a;k=%+1"), LabelsError::Escape { at: 4 });
-        assert_eq!(refusal("a;k=%é1"), LabelsError::Escape { at: 4 });
-        assert_eq!(refusal("a;k=%ff"), LabelsError::NotUtf8 { at: 4 });
-        assert_eq!(refusal("a, b, a"), LabelsError::RepeatedItem { name: "a".into(), at: 6 });
+        assert_eq!(parse_error("a,,b"), empty(2, ItemPart::Name));
+        assert_eq!(parse_error("a, "), empty(3, ItemPart::Name));
+        assert_eq!(parse_error("a;"), empty(2, ItemPart::Key));
+        assert_eq!(parse_error("a; =v"), empty(3, ItemPart::Key));
+        assert_eq!(parse_error("ä,a=1"), LabelsError::NameWithValue { at: 4 });
+        assert_eq!(parse_error("a;k=1=2"), LabelsError::Forbidden { found: '=', at: 5 });
+        assert_eq!(parse_error("a;k=1\u{7}2"), LabelsError::Forbidden { found: '\u{7}', at: 5 });
+        assert_eq!(parse_error("a;k=%2"), LabelsError::Escape { at: 4 });
+        assert_eq!(parse_error("a;k=%+1"), LabelsError::Escape { at: 4 });
+        assert_eq!(parse_error("a;k=%é1"), LabelsError::Escape { at: 4 });
+        assert_eq!(parse_error("a;k=%ff"), LabelsError::NotUtf8 { at: 4 });
+        assert_eq!(parse_error("a, b, a"), LabelsError::RepeatedItem { name: "a".into(), at: 6 });
         let reason = ItemError::RepeatedKey { item: "a".into(), key: "k".into() };
-        assert_eq!(refusal("a;k;%6B=1"), LabelsError::Item { at: 4, reason });
+        assert_eq!(parse_error("a;k;%6B=1"), LabelsError::Item { at: 4, reason });
         assert_eq!(
-            refusal("a, b;k;k").to_string(),
+            parse_error("a, b;k;k").to_string(),
             "bad item at byte 7: duplicate key \"k\" in item \"b\": specify it only once"
         );
     }
 
     #[test]
-    fn an_update_replaces_one_item_and_a_removal_takes_one() {
+    fn update_and_remove_affect_one_item() {
         let mut labels = labels("a;k=1,b,c");
         let update = |labels: &mut Labels, text: &str| labels.update(text.parse().unwrap()).unwrap();
         assert_eq!(update(&mut labels, "a;k=2").map(String::from), Some("a;k=1".to_owned()));
@@ -309,14 +309,14 @@ mod tests {
     }
 
     #[test]
-    fn limits_hold_and_a_refused_update_changes_nothing() {
+    fn limits_are_enforced_and_failed_update_changes_nothing() {
         let full: Vec<String> = (0..Labels::ITEMS_MAX).map(|number| format!("i{number}")).collect();
         let mut full = labels(&full.join(","));
         let before = full.clone();
         assert_eq!(full.update(Item::new("one-more").unwrap()), Err(LabelsError::TooManyItems));
         assert_eq!(full, before);
         assert!(full.update(Item::new("i0").unwrap()).is_ok());
-        assert_eq!(refusal(&format!("{full},one-more")), LabelsError::TooManyItems);
+        assert_eq!(parse_error(&format!("{full},one-more")), LabelsError::TooManyItems);
 
         let value = "v".repeat(250);
         let long: Vec<String> = (0..16).map(|number| format!("{number:x};k={value}")).collect();
@@ -325,21 +325,21 @@ mod tests {
         let item = Item::new("x").unwrap().with_value("k", "v".repeat(30)).unwrap();
         assert_eq!(long.update(item), Err(LabelsError::TooLong { length: 4079 + 35 }));
         assert_eq!(long.items().len(), 16);
-        assert_eq!(refusal(&" ".repeat(4097)), LabelsError::TooLong { length: 4097 });
+        assert_eq!(parse_error(&" ".repeat(4097)), LabelsError::TooLong { length: 4097 });
         let spaces = vec![format!("i;k=x{}x", " ".repeat(250)); 6];
         let spaces: Vec<String> = spaces.iter().enumerate().map(|(n, item)| format!("{n}{item}")).collect();
-        assert!(matches!(refusal(&spaces.join(",")), LabelsError::TooLong { length } if length > 4096));
+        assert!(matches!(parse_error(&spaces.join(",")), LabelsError::TooLong { length } if length > 4096));
     }
 
     /// Returns a strategy for label-like text: random separators, escapes, whitespace and letters that are
     /// sometimes valid.
-    fn near_labels() -> impl Strategy<Value = String> {
+    fn label_like_text() -> impl Strategy<Value = String> {
         "([a-dä ]{0,3}(;[a-d\\x00-\\x20é%]{0,3}(=[0-9a-f% ]{0,4})?){0,3},){0,3}[a-d,;=%]{0,6}"
     }
 
     proptest! {
         #[test]
-        fn any_text_parses_or_is_refused(text in prop_oneof!["(?s).{0,60}", near_labels()]) {
+        fn arbitrary_text_round_trips_or_is_rejected(text in prop_oneof!["(?s).{0,60}", label_like_text()]) {
             if let Ok(labels) = text.parse::<Labels>() {
                 let printed = labels.to_string();
                 prop_assert_eq!(printed.parse::<Labels>(), Ok(labels.clone()));
@@ -348,7 +348,7 @@ mod tests {
         }
 
         #[test]
-        fn labels_made_of_any_items_survive_their_text(
+        fn arbitrary_labels_round_trip_through_text_and_serde(
             items in prop::collection::vec(("(?s).{1,8}", prop::collection::btree_map("(?s).{1,8}",
                 prop::option::of("(?s).{0,8}"), 0..4)), 0..6)
         ) {
@@ -366,7 +366,7 @@ mod tests {
         }
 
         #[test]
-        fn serde_refuses_what_the_parser_refuses(text in near_labels()) {
+        fn serde_and_parser_reject_the_same_input(text in label_like_text()) {
             let bytes = postcard::to_stdvec(&text).unwrap();
             prop_assert_eq!(postcard::from_bytes::<Labels>(&bytes).ok(), text.parse().ok());
         }

@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn codes_name_lanes_and_nothing_else() {
+    fn only_lane_codes_decode() {
         for code in 0..=u8::MAX {
             assert_eq!(Lane::from_code(code).map(Lane::code), (1..=4).contains(&code).then_some(code));
         }

@@ -17,7 +17,7 @@ pub enum SavedTextError {
     NotUtf16,
 }
 
-const MARK: char = '\u{feff}';
+const BOM: char = '\u{feff}';
 
 /// Decodes a user-written file as UTF-8 or UTF-16, with or without a byte order mark, and converts all line
 /// endings to line feeds.
@@ -29,40 +29,40 @@ const MARK: char = '\u{feff}';
 /// Returns a [`SavedTextError`] if the bytes are not valid text. The error never quotes the contents.
 pub fn saved_text(bytes: &[u8]) -> Result<Cow<'_, str>, SavedTextError> {
     match bytes {
-        [0xff, 0xfe, ..] => of_pairs(bytes, u16::from_le_bytes),
-        [0xfe, 0xff, ..] => of_pairs(bytes, u16::from_be_bytes),
+        [0xff, 0xfe, ..] => decode_utf16(bytes, u16::from_le_bytes),
+        [0xfe, 0xff, ..] => decode_utf16(bytes, u16::from_be_bytes),
         // Without a byte order mark, detect UTF-16 by a leading ASCII character.
-        [1..0x80, 0, ..] => of_pairs(bytes, u16::from_le_bytes),
-        [0, 1..0x80, ..] => of_pairs(bytes, u16::from_be_bytes),
-        _ => of_utf8(bytes),
+        [1..0x80, 0, ..] => decode_utf16(bytes, u16::from_le_bytes),
+        [0, 1..0x80, ..] => decode_utf16(bytes, u16::from_be_bytes),
+        _ => decode_utf8(bytes),
     }
 }
 
-fn of_pairs(bytes: &[u8], of: fn([u8; 2]) -> u16) -> Result<Cow<'_, str>, SavedTextError> {
+fn decode_utf16(bytes: &[u8], to_unit: fn([u8; 2]) -> u16) -> Result<Cow<'_, str>, SavedTextError> {
     let (pairs, []) = bytes.as_chunks::<2>() else { return Err(SavedTextError::NotUtf16) };
     // Two bytes of UTF-16 become at most three bytes of UTF-8.
     let mut lines = Lines::with_capacity(bytes.len() * 3 / 2);
-    for (at, letter) in char::decode_utf16(pairs.iter().map(|pair| of(*pair))).enumerate() {
-        match letter {
-            Ok(MARK) if at == 0 => {}
+    for (at, character) in char::decode_utf16(pairs.iter().map(|pair| to_unit(*pair))).enumerate() {
+        match character {
+            Ok(BOM) if at == 0 => {}
             Ok('\0') | Err(_) => return Err(SavedTextError::NotUtf16),
-            Ok(letter) => lines.push(letter),
+            Ok(character) => lines.push(character),
         }
     }
     Ok(Cow::Owned(lines.text))
 }
 
-fn of_utf8(bytes: &[u8]) -> Result<Cow<'_, str>, SavedTextError> {
+fn decode_utf8(bytes: &[u8]) -> Result<Cow<'_, str>, SavedTextError> {
     let text = std::str::from_utf8(bytes).map_err(|error| {
         let before = &bytes[..error.valid_up_to()];
         SavedTextError::NotUtf8 { line: 1 + before.iter().filter(|byte| **byte == b'\n').count() }
     })?;
-    let text = text.strip_prefix(MARK).unwrap_or(text);
+    let text = text.strip_prefix(BOM).unwrap_or(text);
     if !text.contains('\r') {
         return Ok(Cow::Borrowed(text));
     }
     let mut lines = Lines::with_capacity(text.len());
-    text.chars().for_each(|letter| lines.push(letter));
+    text.chars().for_each(|character| lines.push(character));
     Ok(Cow::Owned(lines.text))
 }
 
@@ -77,13 +77,13 @@ impl Lines {
         Self { text: String::with_capacity(bytes), is_after_return: false }
     }
 
-    fn push(&mut self, letter: char) {
-        match letter {
+    fn push(&mut self, character: char) {
+        match character {
             '\r' => self.text.push('\n'),
             '\n' if self.is_after_return => {}
-            letter => self.text.push(letter),
+            character => self.text.push(character),
         }
-        self.is_after_return = letter == '\r';
+        self.is_after_return = character == '\r';
     }
 }
 
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn one_text_is_read_from_whatever_it_was_saved_as() {
+    fn all_supported_encodings_decode_to_same_text() {
         let (crlf, cr) = (TEXT.replace('\n', "\r\n"), TEXT.replace('\n', "\r"));
         for bytes in [
             TEXT.as_bytes().to_vec(),
@@ -118,10 +118,10 @@ mod tests {
     }
 
     #[test]
-    fn a_code_page_is_refused_with_its_line_and_what_to_do() {
+    fn invalid_encoding_error_gives_line_and_remedy() {
         let latin = b"cluster = \"a\"\nzone = \"Z\xfcrich\"\n";
-        let refused = saved_text(latin).unwrap_err();
-        assert_eq!(refused.to_string(), "line 2 is not UTF-8: save it as UTF-8");
+        let error = saved_text(latin).unwrap_err();
+        assert_eq!(error.to_string(), "line 2 is not UTF-8: save it as UTF-8");
         for broken in [&b"\xff\xfea"[..], b"\xff\xfe\0\xd8", b"\xff\xfe\0\0a\0\0\0", b"a\0b"] {
             assert!(saved_text(broken).unwrap_err().to_string().contains("save it as UTF-8"), "{broken:?}");
         }
@@ -129,7 +129,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_a_text_or_an_error(bytes in prop::collection::vec(any::<u8>(), 0..40)) {
+        fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..40)) {
             let _ = saved_text(&bytes);
         }
     }

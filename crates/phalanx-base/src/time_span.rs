@@ -48,7 +48,7 @@ impl FromStr for TimeSpan {
         if !text.is_empty() && text.bytes().all(|digit| digit == b'0') {
             return Ok(Self(Duration::ZERO));
         }
-        if let Some(error) = unclear(text) {
+        if let Some(error) = find_ambiguity(text) {
             return Err(error);
         }
         let plain = text.to_lowercase().replace('\u{3bc}', "\u{b5}");
@@ -57,19 +57,18 @@ impl FromStr for TimeSpan {
 }
 
 /// Returns an error if `text` has a missing unit, the unit `M`, or a comma in a number.
-fn unclear(text: &str) -> Option<TimeSpanError> {
-    let is_number = |letter: char| letter.is_ascii_digit() || letter == '.';
+fn find_ambiguity(text: &str) -> Option<TimeSpanError> {
+    let is_number = |c: char| c.is_ascii_digit() || c == '.';
     let mut rest = text;
     while rest.starts_with(is_number) {
-        let (number, behind) = rest.split_at(rest.find(|letter| !is_number(letter)).unwrap_or(rest.len()));
-        let behind = behind.trim_start();
-        if behind.starts_with(',') {
+        let (number, after) = rest.split_at(rest.find(|c| !is_number(c)).unwrap_or(rest.len()));
+        let after = after.trim_start();
+        if after.starts_with(',') {
             return Some(TimeSpanError::Comma(text.replace(',', ".")));
         }
-        let (unit, next) =
-            behind.split_at(behind.find(|letter: char| !letter.is_alphabetic()).unwrap_or(behind.len()));
+        let (unit, next) = after.split_at(after.find(|c: char| !c.is_alphabetic()).unwrap_or(after.len()));
         match unit {
-            "" if behind.is_empty() => return Some(TimeSpanError::NoUnit(number.to_owned())),
+            "" if after.is_empty() => return Some(TimeSpanError::NoUnit(number.to_owned())),
             "M" => return Some(TimeSpanError::MinuteOrMonth(number.to_owned())),
             _ => rest = next.trim_start(),
         }
@@ -103,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_clear_is_read_whichever_way_it_is_written() {
+    fn unambiguous_spellings_are_accepted() {
         for (ms, texts) in [
             (90_000, &["90s", "90S", " 90 s ", "90 Seconds", "1m 30s", "1m30s", "1.5 min", "1.5m"][..]),
             (500, &["500ms", "500MS", "0.5s", "500 millis"]),
@@ -119,8 +118,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_clear_is_refused_with_the_right_spelling() {
-        for (text, told) in [
+    fn invalid_duration_error_suggests_correct_spelling() {
+        for (text, hint) in [
             ("5M", "write 5m for minutes or 5months"),
             ("1h 5 M", "write 5m for minutes"),
             ("30", "write 30s for seconds"),
@@ -132,20 +131,20 @@ mod tests {
             ("5 parsecs", "such as 90s"),
             ("99999999999999999999s", "such as 90s"),
         ] {
-            let refused = text.parse::<TimeSpan>().unwrap_err().to_string();
-            assert!(refused.contains(told), "{text}: {refused}");
+            let error = text.parse::<TimeSpan>().unwrap_err().to_string();
+            assert!(error.contains(hint), "{text}: {error}");
         }
     }
 
     proptest! {
         #[test]
-        fn what_is_printed_is_read_again(ms in 0..10_000_000_000_u64) {
+        fn duration_round_trips_through_text(ms in 0..10_000_000_000_u64) {
             let span = TimeSpan(Duration::from_millis(ms));
             prop_assert_eq!(span.to_string().parse::<TimeSpan>(), Ok(span));
         }
 
         #[test]
-        fn any_text_is_a_time_or_an_error(text in "\\PC{0,20}|[0-9smhdM ,.]{0,12}") {
+        fn arbitrary_text_does_not_panic(text in "\\PC{0,20}|[0-9smhdM ,.]{0,12}") {
             let _ = text.parse::<TimeSpan>();
         }
     }

@@ -121,22 +121,22 @@ impl FromStr for TraceParent {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let (known, more) = text.as_bytes().split_at_checked(TEXT_BYTES).ok_or(TraceParentError::Form)?;
-        let [version] = number(&known[..2])?;
+        let [version] = decode_hex(&known[..2])?;
         if version == 0xff {
             return Err(TraceParentError::Version);
         }
         // A later version may append fields after another dash.
-        let is_whole = more.is_empty() || (version > 0 && more[0] == b'-');
-        if !is_whole || [2, 35, 52].iter().any(|at| known[*at] != b'-') {
+        let is_terminated = more.is_empty() || (version > 0 && more[0] == b'-');
+        if !is_terminated || [2, 35, 52].iter().any(|at| known[*at] != b'-') {
             return Err(TraceParentError::Form);
         }
-        let [flags] = number(&known[53..])?;
-        Self::with_flags(number(&known[3..35])?, number(&known[36..52])?, flags)
+        let [flags] = decode_hex(&known[53..])?;
+        Self::with_flags(decode_hex(&known[3..35])?, decode_hex(&known[36..52])?, flags)
     }
 }
 
 /// Decodes lower-case hexadecimal digits into bytes. Upper-case digits are rejected.
-fn number<const N: usize>(digits: &[u8]) -> Result<[u8; N], TraceParentError> {
+fn decode_hex<const N: usize>(digits: &[u8]) -> Result<[u8; N], TraceParentError> {
     let value = |digit: u8| match digit {
         b'0'..=b'9' => Ok(digit - b'0'),
         b'a'..=b'f' => Ok(digit - b'a' + 10),
@@ -158,10 +158,12 @@ mod tests {
     const TEXT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
     #[test]
-    fn what_is_no_traceparent_is_refused() {
+    fn malformed_traceparent_is_rejected() {
         let zero_trace = "00-00000000000000000000000000000000-b7ad6b7169203331-01";
         let zero_span = "00-0af7651916cd43dd8448eb211c80319c-0000000000000000-01";
-        let with = |at: usize, part: &str| format!("{}{part}{}", &TEXT[..at], &TEXT[at + part.len()..]);
+        let with = |at: usize, replacement: &str| {
+            format!("{}{replacement}{}", &TEXT[..at], &TEXT[at + replacement.len()..])
+        };
         for (text, error) in [
             (String::new(), TraceParentError::Form),
             (TEXT[..54].to_owned(), TraceParentError::Form),
@@ -182,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_version_may_say_more() {
+    fn later_version_may_have_extra_fields() {
         let known: TraceParent = TEXT.parse().unwrap();
         for later in [format!("01{}", &TEXT[2..]), format!("cc{}-more", &TEXT[2..])] {
             assert_eq!(later.parse(), Ok(known), "{later}");
@@ -191,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_without_a_meaning_are_not_passed_on() {
+    fn unknown_flags_are_cleared() {
         let all: TraceParent = TEXT.replace("-01", "-ff").parse().unwrap();
         assert!(all.is_sampled() && all.to_string().ends_with("-03"), "{all}");
         let none: TraceParent = TEXT.replace("-01", "-fc").parse().unwrap();
@@ -207,14 +209,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn text_and_bytes_are_read_as_they_were_written(trace in trace()) {
+        fn round_trips_through_text_and_bytes(trace in trace()) {
             prop_assert_eq!(trace.to_string().parse(), Ok(trace));
             prop_assert_eq!(TraceParent::from_bytes(&trace.to_bytes()), Ok(trace));
         }
 
         /// Parsing never panics, and accepted input keeps its IDs.
         #[test]
-        fn what_is_taken_is_printed_alike(
+        fn accepted_text_prints_the_same_ids(
             text in "[0-9a-f]{2}-([0-9a-f]{32}|0{32})-([0-9a-f]{16}|0{16})-[0-9a-fA-F]{2}(-?[a-z]{0,3})|\\PC{0,60}"
         ) {
             if let Ok(trace) = text.parse::<TraceParent>() {

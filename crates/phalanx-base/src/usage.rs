@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn small_changes_are_no_news() {
+    fn small_changes_count_as_near() {
         let usage = |cpu| Usage { cpu_percent: cpu, ..Usage::default() };
         assert!(usage(Some(50)).is_near(&usage(Some(54)), 5));
         assert!(!usage(Some(50)).is_near(&usage(Some(45)), 5));

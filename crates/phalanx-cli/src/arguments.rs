@@ -15,8 +15,8 @@ use crate::command::exec;
 #[cfg(feature = "kv")]
 use crate::command::kv;
 use crate::command::{
-    audit, change, completion, config, data, debug, discover, doctor, events, invite, job, mqtt, node,
-    passport, secret, status, task, token, top, topic, ui,
+    audit, certificate, change, completion, config, data, debug, discover, doctor, events, invite, job, mqtt,
+    node, secret, status, task, token, top, topic, ui,
 };
 use crate::config::ConfigArguments;
 
@@ -90,11 +90,11 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Invite(invite::Invite),
     /// Log in to a cluster with an invitation
-    Login(passport::Login),
+    Login(certificate::Login),
     /// List the certificates of operators and workers
-    Passports(passport::Passports),
+    Passports(certificate::ListCertificates),
     /// Revoke the certificate of an operator or a worker
-    Revoke(passport::Revoke),
+    Revoke(certificate::Revoke),
     /// Create tokens for the HTTP API
     #[command(subcommand)]
     Token(token::Command),
@@ -117,7 +117,7 @@ const WAIT: &str = "--wait";
 
 /// Parses the command line. Accepts `--wait 30s` as well as `--wait=30s`, unless the command needs that
 /// argument as a positional one.
-pub(crate) fn read(given: &[OsString]) -> Result<Arguments, Error> {
+pub(crate) fn parse(given: &[OsString]) -> Result<Arguments, Error> {
     Arguments::try_parse_from(given).or_else(|error| match with_value_joined(given) {
         Some(joined) => Arguments::try_parse_from(joined),
         None => Err(error),
@@ -127,8 +127,8 @@ pub(crate) fn read(given: &[OsString]) -> Result<Arguments, Error> {
 /// Rewrites `--wait 30s` as `--wait=30s`. Returns `None` unless the argument after `--wait` begins with a
 /// digit.
 fn with_value_joined(given: &[OsString]) -> Option<Vec<OsString>> {
-    let end = given.iter().position(|word| word == "--").unwrap_or(given.len());
-    let at = given[..end].iter().position(|word| word == WAIT)?;
+    let end = given.iter().position(|argument| argument == "--").unwrap_or(given.len());
+    let at = given[..end].iter().position(|argument| argument == WAIT)?;
     let value = given[..end].get(at + 1)?.to_str()?;
     if !value.starts_with(|letter: char| letter.is_ascii_digit()) {
         return None;
@@ -146,7 +146,7 @@ mod tests {
     /// Snapshots the help of the commands that the default features include.
     #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
     #[test]
-    fn the_command_line_is_sound_and_its_help_is_recorded() {
+    fn help_matches_snapshot() {
         let mut command = Arguments::command().term_width(100);
         // Hide the commands of non-default features, so that the snapshot does not depend on them.
         for name in ["docker", "class"] {
@@ -186,20 +186,20 @@ mod tests {
             "token create",
             "audit",
         ] {
-            let words =
+            let subcommand =
                 path.split(' ').try_fold(&mut command, |command, name| command.find_subcommand_mut(name));
-            let help = words.expect("the subcommand exists").render_help();
+            let help = subcommand.expect("the subcommand exists").render_help();
             all.push_str(&format!("\n---- {path} ----\n{help}"));
         }
         insta::assert_snapshot!(all);
     }
 
     #[test]
-    fn the_time_to_wait_may_be_a_word_of_its_own() {
-        let read = |line: &str| read(&line.split(' ').map(OsString::from).collect::<Vec<_>>());
+    fn wait_duration_may_be_a_separate_argument() {
+        let read = |line: &str| parse(&line.split(' ').map(OsString::from).collect::<Vec<_>>());
         let same = |one: &str, other: &str| {
-            let told = |line| format!("{:?}", read(line).expect(line).command);
-            assert_eq!(told(one), told(other));
+            let parsed = |line| format!("{:?}", read(line).expect(line).command);
+            assert_eq!(parsed(one), parsed(other));
         };
         for command in ["apply web.toml", "scale web 3", "stop web", "start web", "rm web"] {
             same(&format!("phalanx job {command} --wait 90S"), &format!("phalanx job {command} --wait=90s"));
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn the_command_line_is_sound_in_any_build() {
+    fn command_line_definition_is_valid() {
         Arguments::command().debug_assert();
     }
 

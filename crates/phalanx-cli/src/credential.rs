@@ -29,41 +29,41 @@ const GROUP: u32 = 0o040;
 /// permissions.
 pub(crate) struct SecretText {
     text: Zeroizing<String>,
-    from: String,
+    source: String,
     pub(crate) warning: Option<String>,
 }
 
 impl SecretText {
     /// Reads a secret file. Fails if other users can access it, and sets `warning` if its group can read it.
     pub(crate) fn from_file(path: &Path) -> Result<Self, Failure> {
-        let from = path.display().to_string();
-        let wrong = |words: String| Failure::usage(format!("{from}: {words}"));
-        let mut file = File::open(path).map_err(|error| wrong(error.to_string()))?;
-        let mode = file.metadata().map_err(|error| wrong(error.to_string()))?.permissions().mode();
+        let source = path.display().to_string();
+        let invalid = |message: String| Failure::usage(format!("{source}: {message}"));
+        let mut file = File::open(path).map_err(|error| invalid(error.to_string()))?;
+        let mode = file.metadata().map_err(|error| invalid(error.to_string()))?.permissions().mode();
         if mode & OTHERS != 0 {
-            return Err(wrong(
+            return Err(invalid(
                 "this secret is accessible to all users of this machine: run chmod 600 on it, and \
                  rotate the secret"
                     .to_owned(),
             ));
         }
         let warning =
-            (mode & GROUP != 0).then(|| format!("{from}: this secret is readable by the file's group"));
-        let text = read(&mut file).map_err(wrong)?;
-        Ok(Self { text, from, warning })
+            (mode & GROUP != 0).then(|| format!("{source}: this secret is readable by the file's group"));
+        let text = read(&mut file).map_err(invalid)?;
+        Ok(Self { text, source, warning })
     }
 
     /// Reads secrets from standard input.
     pub(crate) fn from_stdin() -> Result<Self, Failure> {
-        let from = "standard input".to_owned();
-        let text =
-            read(&mut std::io::stdin().lock()).map_err(|words| Failure::usage(format!("{from}: {words}")))?;
-        Ok(Self { text, from, warning: None })
+        let source = "standard input".to_owned();
+        let text = read(&mut std::io::stdin().lock())
+            .map_err(|message| Failure::usage(format!("{source}: {message}")))?;
+        Ok(Self { text, source, warning: None })
     }
 
     fn from_environment() -> Option<Self> {
         let text = Zeroizing::new(env::var(VARIABLE).ok().filter(|text| !text.is_empty())?);
-        Some(Self { text, from: format!("environment: {VARIABLE}"), warning: None })
+        Some(Self { text, source: format!("environment: {VARIABLE}"), warning: None })
     }
 
     /// Parses the text as the seed of a module signing key.
@@ -80,7 +80,7 @@ impl SecretText {
             true => Ok(seed),
             false => Err(Failure::usage(format!(
                 "{}: not a signing key; create one with `phalanx class keygen`",
-                self.from
+                self.source
             ))),
         }
     }
@@ -88,14 +88,17 @@ impl SecretText {
     /// Parses the text as the cluster's secret, or as two secrets during a rotation.
     pub(crate) fn secrets(&self) -> Result<Secrets, Failure> {
         self.text.parse().map_err(|error| {
-            Failure::usage(format!("{}: {error}; create a secret with `phalanx secret generate`", self.from))
+            Failure::usage(format!(
+                "{}: {error}; create a secret with `phalanx secret generate`",
+                self.source
+            ))
         })
     }
 
     fn worker_credentials(&self) -> Result<WorkerCredentials, Failure> {
         self.text.parse().map_err(|error| {
             let create = "create a credential with `phalanx secret generate --worker SECRET-FILE`";
-            Failure::usage(format!("{}: {error}; {create}", self.from))
+            Failure::usage(format!("{}: {error}; {create}", self.source))
         })
     }
 }
@@ -115,25 +118,25 @@ fn read(source: &mut impl Read) -> Result<Zeroizing<String>, String> {
 /// Reads the cluster's secret. A file given as a flag takes precedence over `PHALANX_SECRET`, which takes
 /// precedence over a file given in any other way.
 pub(crate) fn secret_text(file: Option<&Path>, is_flag: bool) -> Result<Option<SecretText>, Failure> {
-    let of_file = || file.map(SecretText::from_file).transpose();
+    let read_file = || file.map(SecretText::from_file).transpose();
     if is_flag {
-        return of_file();
+        return read_file();
     }
     match SecretText::from_environment() {
         Some(text) => Ok(Some(text)),
-        None => of_file(),
+        None => read_file(),
     }
 }
 
 /// The credential with which a node authenticates.
-pub(crate) enum Proof {
+pub(crate) enum NodeCredential {
     /// The cluster's secret, or the credential that workers share.
     Shared(Credential),
     /// A worker's own invitation.
     Invited(Box<Login>),
 }
 
-impl Proof {
+impl NodeCredential {
     /// Returns whether this is the cluster's secret, which can run a control node.
     pub(crate) fn has_secret(&self) -> bool {
         matches!(self, Self::Shared(credential) if credential.may_be(Role::Control))
@@ -152,11 +155,11 @@ pub(crate) struct CredentialSource {
 
 impl CredentialSource {
     pub(crate) fn of(settings: &Settings) -> Self {
-        let of_worker = |file: &Option<PathBuf>| file.clone().filter(|_| settings.role == Role::Worker);
+        let if_worker = |file: &Option<PathBuf>| file.clone().filter(|_| settings.role == Role::Worker);
         Self {
             role: settings.role,
-            invitation_file: of_worker(&settings.invitation_file),
-            worker_file: of_worker(&settings.worker_credential_file),
+            invitation_file: if_worker(&settings.invitation_file),
+            worker_file: if_worker(&settings.worker_credential_file),
             secret_file: settings.secret_file.clone(),
             is_flag: settings.secret_file_is_flag,
         }
@@ -173,13 +176,13 @@ impl CredentialSource {
     }
 
     /// Reads the node's credential. Also returns a warning about the file's permissions, if there is one.
-    pub(crate) fn read(&self) -> Result<(Proof, Option<String>), Failure> {
+    pub(crate) fn read(&self) -> Result<(NodeCredential, Option<String>), Failure> {
         if let Some(path) = &self.invitation_file {
-            let wrong = |words| Failure::usage(format!("{}: {words}", path.display()));
-            return Ok((Proof::Invited(Box::new(invitation(path).map_err(wrong)?)), None));
+            let invalid = |message| Failure::usage(format!("{}: {message}", path.display()));
+            return Ok((NodeCredential::Invited(Box::new(invitation(path).map_err(invalid)?)), None));
         }
         let (credential, warning) = self.shared()?;
-        Ok((Proof::Shared(credential), warning))
+        Ok((NodeCredential::Shared(credential), warning))
     }
 
     /// Reads the cluster's secret or the shared worker credential, with an optional warning about the file's
@@ -212,30 +215,30 @@ mod tests {
     use super::*;
 
     fn file(mode: u32, text: &str) -> (tempfile::TempDir, std::path::PathBuf) {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("secret");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("secret");
         fs::write(&path, text).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
-        (folder, path)
+        (directory, path)
     }
 
     #[test]
-    fn a_file_that_everybody_may_read_is_refused_and_a_groups_is_told() {
+    fn world_readable_file_is_rejected_and_group_readable_file_warns() {
         let secret = Secret::generate(&phalanx::SystemEntropy::new());
-        let (_folder, path) = file(0o600, &format!("{}\n", secret.expose()));
+        let (_directory, path) = file(0o600, &format!("{}\n", secret.expose()));
         let text = SecretText::from_file(&path).unwrap();
         assert_eq!(text.secrets().unwrap().expose(), secret.expose());
         assert_eq!(text.warning, None);
 
-        let (_folder, path) = file(0o640, &secret.expose());
+        let (_directory, path) = file(0o640, &secret.expose());
         assert!(SecretText::from_file(&path).unwrap().warning.is_some());
-        let (_folder, path) = file(0o644, &secret.expose());
+        let (_directory, path) = file(0o644, &secret.expose());
         let refused = SecretText::from_file(&path).err().unwrap().to_string();
         assert!(refused.contains("chmod 600") && !refused.contains(&secret.expose()), "{refused}");
     }
 
     #[test]
-    fn secrets_and_credentials_are_read_as_editors_save_them() {
+    fn secrets_are_read_in_any_common_encoding() {
         let secret = Secret::generate(&phalanx::SystemEntropy::new());
         let worker = secret.worker_credential().expose();
         for text in [secret.expose(), worker] {
@@ -245,13 +248,13 @@ mod tests {
                 [b"\xff\xfe", &wide[..], b"\r\0\n\0"].concat(),
             ];
             for bytes in saved {
-                let (_folder, path) = file(0o600, "");
+                let (_directory, path) = file(0o600, "");
                 fs::write(&path, bytes).unwrap();
                 let read = SecretText::from_file(&path).unwrap();
                 assert_eq!(read.text.trim(), text.as_str());
             }
         }
-        let (_folder, path) = file(0o600, " \n");
+        let (_directory, path) = file(0o600, " \n");
         assert!(SecretText::from_file(&path).err().unwrap().to_string().ends_with("the input is empty"));
         fs::write(&path, b"phalanx-secret-\xfc").unwrap();
         let refused = SecretText::from_file(&path).err().unwrap().to_string();
@@ -259,8 +262,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_secret_is_named_and_not_quoted() {
-        let (_folder, path) = file(0o600, "hunter2hunter2");
+    fn invalid_secret_is_not_quoted_in_the_error() {
+        let (_directory, path) = file(0o600, "hunter2hunter2");
         let text = SecretText::from_file(&path).unwrap();
         let error = text.secrets().err().unwrap().to_string();
         assert!(error.contains("phalanx secret generate") && !error.contains("hunter2"), "{error}");

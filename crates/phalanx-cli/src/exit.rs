@@ -30,7 +30,7 @@ pub(crate) enum Exit {
     Denied,
     /// The output pipe was closed, for example by `head`. This is not a failure, and the exit code is 0.
     #[cfg(any(feature = "process", feature = "docker"))]
-    Unread,
+    BrokenPipe,
     /// A remote program exited with this code, which becomes the CLI's exit code.
     #[cfg(any(feature = "process", feature = "docker"))]
     Program(u8),
@@ -45,7 +45,7 @@ impl Exit {
             Self::Unreachable => Code::Unreachable.number(),
             Self::Denied => Code::Denied.number(),
             #[cfg(any(feature = "process", feature = "docker"))]
-            Self::Unread => 0,
+            Self::BrokenPipe => 0,
             #[cfg(any(feature = "process", feature = "docker"))]
             Self::Program(code) => code,
         }
@@ -89,19 +89,19 @@ impl Failure {
     /// Returns whether the exit code is final: that of a remote program, or 0 after its output pipe was
     /// closed.
     #[cfg(any(feature = "process", feature = "docker"))]
-    pub(crate) fn is_of_program(&self) -> bool {
-        matches!(self.exit, Exit::Program(_) | Exit::Unread)
+    pub(crate) fn is_program_exit(&self) -> bool {
+        matches!(self.exit, Exit::Program(_) | Exit::BrokenPipe)
     }
 
     /// Returns whether the output pipe was closed.
     #[cfg(any(feature = "process", feature = "docker"))]
-    pub(crate) fn is_unread(&self) -> bool {
-        self.exit == Exit::Unread
+    pub(crate) fn is_broken_pipe(&self) -> bool {
+        self.exit == Exit::BrokenPipe
     }
 
     /// Returns the same failure with a different exit code.
     #[cfg(any(feature = "process", feature = "docker"))]
-    pub(crate) fn with(self, exit: Exit) -> Self {
+    pub(crate) fn with_exit(self, exit: Exit) -> Self {
         Self { exit, ..self }
     }
 }
@@ -125,8 +125,8 @@ impl From<Code> for Exit {
 }
 
 impl From<Trouble> for Failure {
-    fn from(trouble: Trouble) -> Self {
-        Self { exit: trouble.code.into(), message: trouble.message }
+    fn from(error: Trouble) -> Self {
+        Self { exit: error.code.into(), message: error.message }
     }
 }
 
@@ -156,20 +156,20 @@ impl From<AskError> for Failure {
 }
 
 /// A job class's error type that can be formatted for the CLI's users.
-pub(crate) trait OwnWord: fmt::Debug {
+pub(crate) trait ClassError: fmt::Debug {
     /// Returns the error message, with a suggested fix if there is one.
-    fn words(&self) -> String;
+    fn message(&self) -> String;
 }
 
-impl OwnWord for phalanx::Nothing {
-    fn words(&self) -> String {
+impl ClassError for phalanx::Nothing {
+    fn message(&self) -> String {
         "the call failed".to_owned()
     }
 }
 
 #[cfg(feature = "kv")]
-impl OwnWord for phalanx_drivers::kv::KvError {
-    fn words(&self) -> String {
+impl ClassError for phalanx_drivers::kv::KvError {
+    fn message(&self) -> String {
         let raise = |key: &str| format!("raise drivers.kv.{key} in the worker's configuration");
         match self {
             Self::Value { bytes, bytes_max } => format!(
@@ -197,22 +197,22 @@ impl OwnWord for phalanx_drivers::kv::KvError {
 }
 
 #[cfg(feature = "process")]
-impl OwnWord for phalanx_drivers::process::ProcessError {
-    fn words(&self) -> String {
+impl ClassError for phalanx_drivers::process::ProcessError {
+    fn message(&self) -> String {
         self.to_string()
     }
 }
 
 #[cfg(feature = "docker")]
-impl OwnWord for phalanx_drivers::docker::DockerError {
-    fn words(&self) -> String {
+impl ClassError for phalanx_drivers::docker::DockerError {
+    fn message(&self) -> String {
         self.to_string()
     }
 }
 
 #[cfg(feature = "wasm")]
-impl OwnWord for phalanx_drivers::wasm::WasmError {
-    fn words(&self) -> String {
+impl ClassError for phalanx_drivers::wasm::WasmError {
+    fn message(&self) -> String {
         match self {
             Self::TooLarge { bytes, bytes_max } => format!(
                 "the module is {}, but the worker's limit is {}: strip it, or raise \
@@ -225,9 +225,9 @@ impl OwnWord for phalanx_drivers::wasm::WasmError {
     }
 }
 
-impl<E: OwnWord> From<CallError<E>> for Failure {
+impl<E: ClassError> From<CallError<E>> for Failure {
     fn from(error: CallError<E>) -> Self {
-        Trouble::of_call(&error, OwnWord::words).into()
+        Trouble::of_call(&error, ClassError::message).into()
     }
 }
 
@@ -242,10 +242,10 @@ impl From<phalanx_drivers::docker::ImageError> for Failure {
 }
 
 #[cfg(any(feature = "process", feature = "docker"))]
-impl<E: OwnWord> From<TaskError<E>> for Failure {
+impl<E: ClassError> From<TaskError<E>> for Failure {
     fn from(error: TaskError<E>) -> Self {
         match &error {
-            TaskError::Failed(own) => Self::failed(own.words()),
+            TaskError::Failed(class_error) => Self::failed(class_error.message()),
             TaskError::Aborted(reason) | TaskError::Unknown(reason) => {
                 Self::new(code_of(reason).into(), &error)
             }
@@ -267,8 +267,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn limits_of_a_worker_are_told_as_its_configuration_has_them() {
-        for (error, words) in [
+    fn kv_limit_errors_name_the_configuration_key() {
+        for (error, fragments) in [
             (
                 KvError::Value { bytes: 10 << 20, bytes_max: 64 << 10 },
                 ["10.0 MiB", "drivers.kv.value-bytes-max"],
@@ -276,8 +276,11 @@ mod tests {
             (KvError::BytesFull { bytes_max: 16 << 20 }, ["16.0 MiB", "drivers.kv.bytes-max"]),
             (KvError::KeysFull { keys_max: 7 }, ["7 keys", "drivers.kv.keys-max"]),
         ] {
-            let told = error.words();
-            assert!(words.iter().all(|word| told.contains(word)) && !told.contains('_'), "{told}");
+            let message = error.message();
+            assert!(
+                fragments.iter().all(|fragment| message.contains(fragment)) && !message.contains('_'),
+                "{message}"
+            );
         }
     }
 }

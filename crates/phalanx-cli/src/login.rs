@@ -12,7 +12,7 @@ use zeroize::Zeroizing;
 
 use crate::exit::Failure;
 
-const FOLDER_MODE: u32 = 0o700;
+const DIRECTORY_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
 
 /// Maximum number of bytes read from a login or invitation file: enough for the longest names, saved as
@@ -27,13 +27,13 @@ const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 pub(crate) struct Logins(PathBuf);
 
 impl Logins {
-    pub(crate) fn of_user() -> Result<Self, Failure> {
-        let folder = |name: &str| env::var_os(name).filter(|path| !path.is_empty()).map(PathBuf::from);
-        let settings = folder("XDG_CONFIG_HOME").or_else(|| Some(folder("HOME")?.join(".config")));
-        let settings = settings.ok_or_else(|| {
+    pub(crate) fn for_current_user() -> Result<Self, Failure> {
+        let directory = |name: &str| env::var_os(name).filter(|path| !path.is_empty()).map(PathBuf::from);
+        let config_dir = directory("XDG_CONFIG_HOME").or_else(|| Some(directory("HOME")?.join(".config")));
+        let config_dir = config_dir.ok_or_else(|| {
             Failure::usage("cannot find a directory for logins: set HOME or XDG_CONFIG_HOME")
         })?;
-        Ok(Self(settings.join("phalanx/logins")))
+        Ok(Self(config_dir.join("phalanx/logins")))
     }
 
     /// Returns the login for `cluster`. If no cluster is given, returns the only login, and fails if there
@@ -71,52 +71,52 @@ impl Logins {
                 path.display()
             ))
         })?;
-        warn_of_end(&login);
+        warn_if_expiring(&login);
         Ok(Some(login))
     }
 
     /// Creates the file for a new login, so that a write error is detected before the invitation is used up.
-    pub(crate) fn prepare(&self, cluster: &str) -> Result<Prepared, Failure> {
+    pub(crate) fn prepare(&self, cluster: &str) -> Result<PendingLogin, Failure> {
         let failed = |error| {
             Failure::failed(format!(
                 "cannot write to {}: {error}; the invitation was not used",
                 self.0.display()
             ))
         };
-        DirBuilder::new().recursive(true).mode(FOLDER_MODE).create(&self.0).map_err(failed)?;
-        let beside = self.0.join(format!(".{cluster}.{}", std::process::id()));
-        let file = create(&beside).map_err(failed)?;
-        Ok(Prepared { file, beside, path: self.0.join(cluster) })
+        DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(&self.0).map_err(failed)?;
+        let temporary = self.0.join(format!(".{cluster}.{}", std::process::id()));
+        let file = create(&temporary).map_err(failed)?;
+        Ok(PendingLogin { file, temporary, path: self.0.join(cluster) })
     }
 }
 
 /// A temporary file that atomically replaces the previous login once the new one is written.
-pub(crate) struct Prepared {
+pub(crate) struct PendingLogin {
     file: File,
-    beside: PathBuf,
+    temporary: PathBuf,
     path: PathBuf,
 }
 
-impl Prepared {
-    pub(crate) fn keep(mut self, login: &Login) -> Result<PathBuf, Failure> {
+impl PendingLogin {
+    pub(crate) fn save(mut self, login: &Login) -> Result<PathBuf, Failure> {
         let text = Zeroizing::new(login.expose() + "\n");
         let written = self.file.write_all(text.as_bytes()).and_then(|()| self.file.sync_all());
-        let kept = written.and_then(|()| fs::rename(&self.beside, &self.path));
+        let saved = written.and_then(|()| fs::rename(&self.temporary, &self.path));
         let failed = |error| {
             Failure::failed(format!(
                 "cannot save the login to {}: {error}; ask for a new invitation",
                 self.path.display()
             ))
         };
-        kept.map_err(failed)?;
+        saved.map_err(failed)?;
         Ok(self.path.clone())
     }
 }
 
-impl Drop for Prepared {
+impl Drop for PendingLogin {
     fn drop(&mut self) {
         // This fails harmlessly if the file has been renamed into place.
-        let _ = fs::remove_file(&self.beside);
+        let _ = fs::remove_file(&self.temporary);
     }
 }
 
@@ -136,13 +136,13 @@ pub(crate) fn read_text(path: &Path) -> io::Result<Zeroizing<String>> {
     saved_text(&bytes).map(|text| Zeroizing::new(text.into_owned())).map_err(io::Error::other)
 }
 
-fn warn_of_end(login: &Login) {
-    let left = login.passport().until_unix_ms.saturating_sub(SystemWallClock.unix_ms());
-    if left > 0 && left < WARN_DAYS * DAY_MS {
+fn warn_if_expiring(login: &Login) {
+    let remaining = login.passport().until_unix_ms.saturating_sub(SystemWallClock.unix_ms());
+    if remaining > 0 && remaining < WARN_DAYS * DAY_MS {
         let name = &login.passport().name;
-        say!(
+        errln!(
             "phalanx: the certificate of {name} expires in {}: ask an admin to run `phalanx invite operator {name}`",
-            crate::output::plural(left / DAY_MS, "day")
+            crate::output::plural(remaining / DAY_MS, "day")
         );
     }
 }
@@ -152,37 +152,38 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     use phalanx::{
-        Credential, NodeId, Passport, PassportKey, PassportKind, Right, Rights, Secret, SystemEntropy,
+        Certificate, CertificateKey, CertificateKind, Credential, NodeId, OperatorRole, Permissions, Secret,
+        SystemEntropy,
     };
 
     use super::*;
 
     fn login(cluster: &str) -> Login {
         let control = Credential::from(Secret::random());
-        let key = PassportKey::generate(&SystemEntropy::new());
-        let rights = Rights::new(Right::Read);
-        let passport = Passport::of_operator(
-            PassportKind::Passport,
+        let key = CertificateKey::generate(&SystemEntropy::new());
+        let permissions = Permissions::new(OperatorRole::Read);
+        let certificate = Certificate::of_operator(
+            CertificateKind::Passport,
             NodeId::new("night").unwrap(),
             key.public(),
-            rights,
+            permissions,
         );
-        let signed = control.issue(cluster, &passport).unwrap();
+        let signed = control.issue(cluster, &certificate).unwrap();
         Login::new(cluster, *control.control_public(), signed, key, Vec::new()).unwrap()
     }
 
     #[test]
-    fn each_cluster_has_a_login_that_only_its_owner_reads() {
-        let folder = tempfile::tempdir().unwrap();
-        let logins = Logins(folder.path().join("logins"));
+    fn logins_are_stored_per_cluster_and_private() {
+        let directory = tempfile::tempdir().unwrap();
+        let logins = Logins(directory.path().join("logins"));
         assert!(logins.find(None).unwrap().is_none() && logins.find(Some("media")).unwrap().is_none());
         let media = login("media");
-        let path = logins.prepare("media").unwrap().keep(&media).unwrap();
+        let path = logins.prepare("media").unwrap().save(&media).unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         assert_eq!(logins.find(None).unwrap().unwrap().expose(), media.expose());
         drop(logins.prepare("video").unwrap());
         assert!(logins.find(Some("video")).unwrap().is_none(), "an unsaved login leaves no file");
-        logins.prepare("video").unwrap().keep(&login("video")).unwrap();
+        logins.prepare("video").unwrap().save(&login("video")).unwrap();
         let several = logins.find(None).unwrap_err().to_string();
         assert!(several.ends_with("--cluster media or --cluster video"), "{several}");
         fs::write(&path, "phalanx-login-abc").unwrap();
@@ -190,9 +191,9 @@ mod tests {
     }
 
     #[test]
-    fn files_are_read_as_people_save_them() {
-        let folder = tempfile::tempdir().unwrap();
-        let (path, text) = (folder.path().join("invitation"), login("media").expose());
+    fn login_is_read_in_any_common_encoding() {
+        let directory = tempfile::tempdir().unwrap();
+        let (path, text) = (directory.path().join("invitation"), login("media").expose());
         let wide: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
         let saved = [
             text.clone().into_bytes(),

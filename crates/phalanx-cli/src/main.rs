@@ -12,13 +12,13 @@ mod command;
 mod config;
 mod credential;
 mod exit;
-mod ignored;
+mod ignored_signals;
 mod login;
 #[cfg(test)]
 mod manual;
 mod size;
 mod target;
-mod written;
+mod toml_file;
 
 use std::process::ExitCode;
 
@@ -27,8 +27,8 @@ use tokio::runtime::{Builder, Runtime};
 use arguments::Command;
 use config::Source;
 use exit::Failure;
-use output::errors::{self, LastWords};
-use output::visible;
+use output::errors::{self, FlushGuard};
+use output::escape;
 
 /// The global allocator. Calls allocate and free a lot of memory across threads, and take about 10% less time
 /// with mimalloc.
@@ -39,11 +39,11 @@ fn main() -> ExitCode {
     // Never returns if this process was started as the supervisor of another program.
     #[cfg(feature = "process")]
     phalanx_drivers::process::supervise_if_asked();
-    let _last_words = LastWords;
-    let arguments = match arguments::read(&std::env::args_os().collect::<Vec<_>>()) {
+    let _flush_guard = FlushGuard;
+    let arguments = match arguments::parse(&std::env::args_os().collect::<Vec<_>>()) {
         Ok(arguments) => arguments,
         Err(error) => {
-            errors::say_refusal(&error);
+            errors::print_usage_error(&error);
             return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(1));
         }
     };
@@ -51,7 +51,7 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             for line in failure.to_string().lines() {
-                say!("phalanx: {}", visible::line(line));
+                errln!("phalanx: {}", escape::line(line));
             }
             failure.code()
         }
@@ -69,7 +69,7 @@ fn run(command: Command) -> Result<(), Failure> {
         Command::Completion(arguments) => arguments.run(),
         command => {
             let runtime = runtime(&mut Builder::new_current_thread())?;
-            let result = runtime.block_on(ask(command));
+            let result = runtime.block_on(run_client_command(command));
             // Dropping the runtime would wait for a thread that is blocked reading the terminal.
             runtime.shutdown_background();
             result
@@ -78,7 +78,7 @@ fn run(command: Command) -> Result<(), Failure> {
 }
 
 /// Runs a command that connects to a node.
-async fn ask(command: Command) -> Result<(), Failure> {
+async fn run_client_command(command: Command) -> Result<(), Failure> {
     match command {
         Command::Status(arguments) => arguments.run().await,
         Command::Doctor(arguments) => arguments.run().await,

@@ -3,7 +3,7 @@
 
 use clap::{Command as Clap, CommandFactory, error::ErrorKind};
 
-use crate::arguments::{Arguments, read};
+use crate::arguments::{Arguments, parse};
 
 #[path = "../tests/program/page.rs"]
 #[allow(dead_code, reason = "only the integration tests use the code that runs examples")]
@@ -16,26 +16,26 @@ use page::{Part, pages, parts};
 fn commands(line: &str) -> Vec<Vec<String>> {
     let (mut commands, mut command) = (Vec::new(), Vec::new());
     let (mut word, mut quote) = (None::<String>, None);
-    let mut letters = line.chars().peekable();
-    while let Some(letter) = letters.next() {
-        match (letter, quote) {
-            (letter, Some(end)) if letter == end => quote = None,
-            (letter, Some(_)) => word.get_or_insert_default().push(letter),
+    let mut characters = line.chars().peekable();
+    while let Some(character) = characters.next() {
+        match (character, quote) {
+            (character, Some(end)) if character == end => quote = None,
+            (character, Some(_)) => word.get_or_insert_default().push(character),
             ('\'' | '"', None) => {
-                quote = Some(letter);
+                quote = Some(character);
                 word.get_or_insert_default();
             }
             ('#', None) if word.is_none() => break,
-            ('\\', None) if letters.next_if_eq(&'\n').is_some() => {}
+            ('\\', None) if characters.next_if_eq(&'\n').is_some() => {}
             (' ' | '\n' | ';' | '|' | '&' | '(' | ')' | '<' | '>', None) => {
                 // The `2` of `2>` belongs to the redirection.
-                word.take_if(|word| letter == '>' && word == "2");
+                word.take_if(|word| character == '>' && word == "2");
                 command.extend(word.take());
-                if letter != ' ' {
+                if character != ' ' {
                     commands.push(std::mem::take(&mut command));
                 }
             }
-            (letter, None) => word.get_or_insert_default().push(letter),
+            (character, None) => word.get_or_insert_default().push(character),
         }
     }
     command.extend(word);
@@ -52,18 +52,18 @@ fn is_built(name: &str) -> bool {
 }
 
 #[test]
-fn every_command_of_the_manual_has_valid_arguments() {
-    let mut looked_at = 0;
+fn every_command_in_the_manual_has_valid_arguments() {
+    let mut checked = 0;
     for (name, text) in pages() {
-        for part in parts(&name, &text) {
-            let Part::Commands { steps, .. } = part else { continue };
+        for section in parts(&name, &text) {
+            let Part::Commands { steps, .. } = section else { continue };
             for step in steps {
                 for words in commands(&step.command) {
                     if words[0] != "phalanx" || words.get(1).is_none_or(|name| !is_built(name)) {
                         continue;
                     }
-                    looked_at += 1;
-                    let error = read(&words.iter().map(std::ffi::OsString::from).collect::<Vec<_>>()).err();
+                    checked += 1;
+                    let error = parse(&words.iter().map(std::ffi::OsString::from).collect::<Vec<_>>()).err();
                     let wrong = error.filter(|error| {
                         !matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion)
                     });
@@ -72,17 +72,20 @@ fn every_command_of_the_manual_has_valid_arguments() {
             }
         }
     }
-    assert!(looked_at > 20, "found only {looked_at} commands: the pages were not parsed correctly");
+    assert!(checked > 20, "found only {checked} commands: the pages were not parsed correctly");
 }
 
 /// Returns the full names of all leaf subcommands of `command`.
 fn leaves(command: &Clap, name: &str) -> Vec<String> {
-    let below: Vec<&Clap> =
+    let subcommands: Vec<&Clap> =
         command.get_subcommands().filter(|command| command.get_name() != "help").collect();
-    if below.is_empty() {
+    if subcommands.is_empty() {
         return vec![name.trim().to_owned()];
     }
-    below.into_iter().flat_map(|below| leaves(below, &format!("{name} {}", below.get_name()))).collect()
+    subcommands
+        .into_iter()
+        .flat_map(|subcommands| leaves(subcommands, &format!("{name} {}", subcommands.get_name())))
+        .collect()
 }
 
 #[test]
@@ -97,7 +100,7 @@ fn the_manual_lists_every_command() {
 }
 
 #[test]
-fn names_in_the_text_are_those_of_commands() {
+fn commands_mentioned_in_the_text_exist() {
     for (page, text) in pages() {
         for (at, line) in text.lines().enumerate() {
             for span in line.split('`').skip(1).step_by(2).filter_map(|span| span.strip_prefix("phalanx ")) {
@@ -119,7 +122,7 @@ fn names_in_the_text_are_those_of_commands() {
 }
 
 #[test]
-fn a_line_of_a_shell_is_taken_apart() {
+fn shell_line_is_split_into_commands() {
     let words = |line: &str| commands(line).iter().map(|command| command.join("|")).collect::<Vec<_>>();
     assert_eq!(words("umask 077 && phalanx a 2> 'b c' # d"), ["umask|077", "phalanx|a", "b c"]);
     assert_eq!(words("t=$(phalanx task run w -- sh -c 'a; b')"), ["phalanx|task|run|w|--|sh|-c|a; b"]);

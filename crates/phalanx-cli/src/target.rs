@@ -8,7 +8,7 @@ use clap::Args;
 use phalanx::{Address, Login, TraceParent};
 use phalanx_operator::{Calls, Client, default_socket};
 
-use crate::config::runtime_folder;
+use crate::config::runtime_dir;
 use crate::credential::{VARIABLE, secret_text};
 use crate::exit::{Exit, Failure};
 use crate::login::Logins;
@@ -23,12 +23,12 @@ pub(crate) struct Target {
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "socket")]
     address: Vec<Address>,
     #[command(flatten)]
-    pub(crate) membership: Membership,
+    pub(crate) access: ClusterAccess,
 }
 
 /// The options that name the cluster and provide its secret.
 #[derive(Debug, Args)]
-pub(crate) struct Membership {
+pub(crate) struct ClusterAccess {
     /// Name of the cluster
     #[arg(long, value_name = "NAME", env = "PHALANX_CLUSTER", hide_env_values = true)]
     pub(crate) cluster: Option<String>,
@@ -37,17 +37,17 @@ pub(crate) struct Membership {
     pub(crate) secret_file: Option<PathBuf>,
 }
 
-impl Membership {
+impl ClusterAccess {
     /// Reads the cluster's secrets. Returns `None` if neither a flag nor the environment provides them.
     pub(crate) fn secrets(&self) -> Result<Option<phalanx::Secrets>, Failure> {
-        let of_environment = || std::env::var_os("PHALANX_SECRET_FILE").map(PathBuf::from);
+        let from_environment = || std::env::var_os("PHALANX_SECRET_FILE").map(PathBuf::from);
         let (file, is_flag) = match &self.secret_file {
             Some(file) => (Some(file.clone()), true),
-            None => (of_environment(), false),
+            None => (from_environment(), false),
         };
         let Some(text) = secret_text(file.as_deref(), is_flag)? else { return Ok(None) };
         if let Some(warning) = &text.warning {
-            say!("phalanx: {warning}");
+            errln!("phalanx: {warning}");
         }
         text.secrets().map(Some)
     }
@@ -56,7 +56,7 @@ impl Membership {
 impl Target {
     /// Connects to the selected node.
     pub(crate) async fn connect(&self) -> Result<Client, Failure> {
-        let cluster = self.membership.cluster.as_deref();
+        let cluster = self.access.cluster.as_deref();
         if self.address.is_empty() {
             // A local agent's socket takes precedence over a login.
             if self.socket.is_none()
@@ -67,7 +67,7 @@ impl Target {
             }
             return Ok(Client::connect_socket(self.socket_path()?).await?);
         }
-        let secrets = self.membership.secrets()?;
+        let secrets = self.access.secrets()?;
         if secrets.is_none()
             && let Some(login) = login(cluster)
         {
@@ -93,7 +93,7 @@ impl Target {
     }
 
     /// Connects to a control node, and returns both a client for queries and a handle for calling workers.
-    pub(crate) async fn both(&self) -> Result<(Client, Calls), Failure> {
+    pub(crate) async fn client_and_calls(&self) -> Result<(Client, Calls), Failure> {
         let client = self.connect().await?;
         let calls = in_trace(client.calls().await?);
         Ok((client, calls))
@@ -103,12 +103,12 @@ impl Target {
         if let Some(path) = &self.socket {
             return Ok(path.clone());
         }
-        let runtime = runtime_folder();
-        if let Some(cluster) = &self.membership.cluster {
+        let runtime = runtime_dir();
+        if let Some(cluster) = &self.access.cluster {
             return Ok(default_socket(runtime.as_deref(), cluster));
         }
-        let folder = default_socket(runtime.as_deref(), "any").with_file_name("");
-        only_socket(&folder)
+        let directory = default_socket(runtime.as_deref(), "any").with_file_name("");
+        only_socket(&directory)
     }
 }
 
@@ -125,12 +125,12 @@ fn in_trace(calls: Calls) -> Calls {
 /// Returns the current user's login for `cluster`, or `None` if there is none.
 fn login(cluster: Option<&str>) -> Option<Result<Login, Failure>> {
     // Without a directory for logins, there is no login.
-    Logins::of_user().ok()?.find(cluster).transpose()
+    Logins::for_current_user().ok()?.find(cluster).transpose()
 }
 
 /// Returns whether a local agent's socket exists for `cluster`, or for any cluster if none is given.
 fn has_socket(cluster: Option<&str>) -> bool {
-    let path = default_socket(runtime_folder().as_deref(), cluster.unwrap_or("any"));
+    let path = default_socket(runtime_dir().as_deref(), cluster.unwrap_or("any"));
     match cluster {
         Some(_) => path.exists(),
         None => !matches!(only_socket(&path.with_file_name("")), Err(error) if error.is_unreachable()),
@@ -138,8 +138,8 @@ fn has_socket(cluster: Option<&str>) -> bool {
 }
 
 /// Returns the only socket in `directory`. Fails if there is none or more than one.
-fn only_socket(folder: &Path) -> Result<PathBuf, Failure> {
-    let entries = fs::read_dir(folder).map(|entries| entries.flatten().map(|entry| entry.path()));
+fn only_socket(directory: &Path) -> Result<PathBuf, Failure> {
+    let entries = fs::read_dir(directory).map(|entries| entries.flatten().map(|entry| entry.path()));
     let mut sockets: Vec<PathBuf> = entries
         .into_iter()
         .flatten()
@@ -151,7 +151,7 @@ fn only_socket(folder: &Path) -> Result<PathBuf, Failure> {
             Exit::Unreachable,
             format!(
                 "no agent socket found in {}: start an agent, or specify --socket or --address",
-                folder.display()
+                directory.display()
             ),
         )),
         [only] => Ok(only.clone()),
@@ -170,15 +170,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_only_socket_is_taken_and_of_several_one_must_be_named() {
-        let folder = tempfile::tempdir().unwrap();
-        let none = only_socket(&folder.path().join("absent")).unwrap_err();
+    fn single_socket_is_used_and_several_require_a_cluster() {
+        let directory = tempfile::tempdir().unwrap();
+        let none = only_socket(&directory.path().join("absent")).unwrap_err();
         assert!(none.is_unreachable(), "{none}");
-        fs::write(folder.path().join("notes.txt"), "").unwrap();
-        fs::write(folder.path().join("b.sock"), "").unwrap();
-        assert_eq!(only_socket(folder.path()).unwrap(), folder.path().join("b.sock"));
-        fs::write(folder.path().join("a.sock"), "").unwrap();
-        let several = only_socket(folder.path()).unwrap_err().to_string();
+        fs::write(directory.path().join("notes.txt"), "").unwrap();
+        fs::write(directory.path().join("b.sock"), "").unwrap();
+        assert_eq!(only_socket(directory.path()).unwrap(), directory.path().join("b.sock"));
+        fs::write(directory.path().join("a.sock"), "").unwrap();
+        let several = only_socket(directory.path()).unwrap_err().to_string();
         assert!(several.ends_with("--cluster a or --cluster b"), "{several}");
     }
 }

@@ -10,16 +10,16 @@ use phalanx_jobs::{CallError, CallOptions, Reason, WorkerHandle};
 use serde::{Deserialize, Serialize};
 
 use crate::name::SetName;
-use crate::part::Part;
-use crate::places::Orders;
 use crate::policy::Policy;
+use crate::replica_set::Orders;
+use crate::shard::Part;
 use crate::wire::{Copies, CopyAnswer, CopyError, CopyQuestion};
 
 /// The deadline of a request to a replica, which allows for a busy disk.
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+const REQUEST_DEADLINE: Duration = Duration::from_secs(10);
 
 /// How long a request to an unreachable worker is retried. The other replicas are queried in parallel.
-const PATIENCE: Duration = Duration::from_secs(2);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The control nodes' metadata for a set: its policy and the configuration of its shards.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,8 +33,8 @@ pub struct KnownSet {
 impl KnownSet {
     /// Returns the configuration of a shard: its replica set, floor and retention.
     #[must_use]
-    pub fn orders(&self, part: Part) -> Orders {
-        self.parts.get(usize::from(part.number())).cloned().unwrap_or_default()
+    pub fn orders(&self, shard: Part) -> Orders {
+        self.parts.get(usize::from(shard.number())).cloned().unwrap_or_default()
     }
 }
 
@@ -83,7 +83,7 @@ impl From<CallError<CopyError>> for NoAnswer {
 
 /// Returns the options for calls to replicas. All these calls are idempotent.
 pub(crate) fn options() -> CallOptions {
-    CallOptions { deadline: ANSWER_WITHIN, patience: PATIENCE, idempotent: true }
+    CallOptions { deadline: REQUEST_DEADLINE, patience: RETRY_TIMEOUT, idempotent: true }
 }
 
 /// Sends a request to a worker's replica store and returns the reply.
@@ -93,8 +93,8 @@ pub(crate) fn options() -> CallOptions {
 pub async fn ask(
     cluster: &dyn Cluster,
     worker: &NodeId,
-    question: CopyQuestion,
+    request: CopyQuestion,
 ) -> Result<CopyAnswer, NoAnswer> {
-    let answer = cluster.worker(worker).with(options()).request::<Copies>(question).await;
+    let answer = cluster.worker(worker).with(options()).request::<Copies>(request).await;
     Ok(answer?)
 }

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::digest::ObjectDigest;
 use crate::name::ObjectName;
-use crate::stamp::Stamp;
+use crate::timestamp::Stamp;
 
 /// The maximum size of a small object, which is sent inside a message and stored in the worker's index. A
 /// larger object is sent as a transfer and stored as a file.

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use phalanx_base::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::depot::Size;
 use crate::name::SetName;
-use crate::part::Part;
-use crate::places::ReplicaState;
 use crate::policy::Policy;
+use crate::replica_set::ReplicaState;
 use crate::sets::{CopyStatus, PartStatus};
+use crate::shard::Part;
+use crate::store::Size;
 
 /// The health of every shard of a set.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -116,19 +116,19 @@ impl ShardHealth {
 
 impl From<ShardHealth> for PartStatus {
     fn from(shard: ShardHealth) -> Self {
-        let copy = |replica: ReplicaHealth| CopyStatus {
+        let replica_status = |replica: ReplicaHealth| CopyStatus {
             size: replica.state.map(|_| replica.size),
             worker: replica.worker,
             is_present: replica.is_present,
         };
-        Self { part: shard.part, copies: shard.replicas.into_iter().map(copy).collect() }
+        Self { part: shard.part, copies: shard.replicas.into_iter().map(replica_status).collect() }
     }
 }
 
 impl SetHealth {
     /// Converts the answer of a control node that knows no replica states. Every replica that answers counts as in sync.
     #[must_use]
-    pub fn from_status(policy: Policy, parts: Vec<PartStatus>) -> Self {
+    pub fn from_status(policy: Policy, statuses: Vec<PartStatus>) -> Self {
         let replica = |copy: CopyStatus| ReplicaHealth {
             worker: copy.worker,
             is_present: copy.is_present,
@@ -140,7 +140,7 @@ impl SetHealth {
             part: status.part,
             replicas: status.copies.into_iter().map(replica).collect(),
         };
-        Self { policy, shards: parts.into_iter().map(shard).collect() }
+        Self { policy, shards: statuses.into_iter().map(shard).collect() }
     }
 
     /// Returns the shards that have no read quorum.

@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::{Cluster, NoAnswer, ask};
 use crate::entry::{Entry, What};
 use crate::name::{ObjectName, SetName};
-use crate::part::{Part, PartOf};
-use crate::places::{Orders, ReplicaState};
-use crate::stamp::Stamp;
+use crate::replica_set::{Orders, ReplicaState};
+use crate::shard::{Part, PartOf};
+use crate::timestamp::Stamp;
 use crate::wire::{CopyAnswer, CopyError, CopyQuestion, EntrySent};
 
 /// The set and object name in the message that carries a request.
@@ -120,8 +120,8 @@ pub async fn request(
     worker: &NodeId,
     request: Request,
 ) -> Result<Option<Reply>, NoAnswer> {
-    let question = wrap(cluster.now_ms(), &request).ok_or(NoAnswer::Unexpected)?;
-    match ask(cluster, worker, question).await {
+    let message = wrap(cluster.now_ms(), &request).ok_or(NoAnswer::Unexpected)?;
+    match ask(cluster, worker, message).await {
         Ok(CopyAnswer::Piece(reply)) => {
             postcard::from_bytes(&reply).map(Some).map_err(|_| NoAnswer::Unexpected)
         }
@@ -138,11 +138,11 @@ pub async fn request(
 pub async fn verify(
     cluster: &dyn Cluster,
     worker: &NodeId,
-    of: &PartOf,
+    shard_id: &PartOf,
 ) -> Result<Option<Verified>, NoAnswer> {
     let mut total = Verified::default();
     loop {
-        let step = Request::Verify { of: of.clone(), after: total.next.take() };
+        let step = Request::Verify { of: shard_id.clone(), after: total.next.take() };
         let step = match request(cluster, worker, step).await? {
             Some(Reply::Verified(step)) => step,
             Some(_) => return Err(NoAnswer::Unexpected),
@@ -158,16 +158,16 @@ pub async fn verify(
 
 fn wrap(now_ms: u64, request: &Request) -> Option<CopyQuestion> {
     let name = ObjectName::new(ENVELOPE).ok()?;
-    let of = PartOf::holding(&SetName::new(ENVELOPE).ok()?, &name);
+    let shard_id = PartOf::holding(&SetName::new(ENVELOPE).ok()?, &name);
     let entry = Entry { stamp: Stamp { ms: now_ms, lot: 0 }, what: What::Removed };
     let content = Some(Bytes::from(postcard::to_stdvec(request).ok()?));
     let entries = vec![EntrySent { name, entry, content, arrived: None }];
-    Some(CopyQuestion::Write { of, orders: Orders::default(), entries })
+    Some(CopyQuestion::Write { of: shard_id, orders: Orders::default(), entries })
 }
 
 /// Extracts the sender's time and the maintenance request from a message, if it carries one.
-pub(crate) fn unwrap(question: &CopyQuestion) -> Option<(u64, Request)> {
-    let CopyQuestion::Write { entries, .. } = question else { return None };
+pub(crate) fn unwrap(message: &CopyQuestion) -> Option<(u64, Request)> {
+    let CopyQuestion::Write { entries, .. } = message else { return None };
     let [EntrySent { name, entry, content: Some(content), .. }] = entries.as_slice() else { return None };
     if entry.what != What::Removed || name.as_str() != ENVELOPE {
         return None;

@@ -128,8 +128,8 @@ impl ObjectName {
         if let Some(found) = name.char_indices().find(|(_, c)| c.is_control()) {
             return Err(forbidden(name, found, "an object name must not contain control characters"));
         }
-        match name.split('/').find(|step| matches!(*step, "" | "." | "..")) {
-            Some(step) => Err(DataNameError::Step { name: shown(name), step: step.to_owned() }),
+        match name.split('/').find(|segment| matches!(*segment, "" | "." | "..")) {
+            Some(segment) => Err(DataNameError::Step { name: shown(name), step: segment.to_owned() }),
             None => Ok(Self(name.into())),
         }
     }
@@ -187,7 +187,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn an_object_is_named_as_a_file_below_a_folder() {
+    fn object_names_must_be_relative_paths() {
         for name in ["a", "2026/cat.jpg", "Größe/ü b", "..a/b..", &"n".repeat(1_024)] {
             assert!(ObjectName::new(name).is_ok(), "{name}");
         }
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_set_has_a_plain_name() {
+    fn set_names_allow_only_plain_characters() {
         assert!(SetName::new("photos-2026.a_b").is_ok());
         for name in ["", "-a", ".a", "a/b", "ä", &"n".repeat(65)] {
             assert!(SetName::new(name).is_err(), "{name}");

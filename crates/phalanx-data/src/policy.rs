@@ -7,7 +7,7 @@ use phalanx_base::NodeId;
 use phalanx_placement::{LabelPath, Metric, Selector};
 use serde::{Deserialize, Serialize};
 
-use crate::stamp::Stamp;
+use crate::timestamp::Stamp;
 
 /// The replication policy of a set. It is stored in the metadata of all control nodes, so its format is
 /// fixed.
@@ -67,9 +67,9 @@ impl Policy {
 
     /// Creates a policy with this many replicas, on any workers that have a replica store.
     #[must_use]
-    pub fn new(copies: u8) -> Self {
+    pub fn new(replicas: u8) -> Self {
         Self {
-            copies,
+            copies: replicas,
             spread: None,
             rank: Metric::Disk,
             selector: Selector::default(),

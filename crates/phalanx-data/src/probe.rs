@@ -10,13 +10,13 @@
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::NoAnswer;
-use crate::depot::{Depot, DepotError, Found, Size};
 use crate::digest::ObjectDigest;
 use crate::entry::{Entry, What};
 use crate::name::ObjectName;
-use crate::part::{Part, PartOf};
-use crate::places::{Orders, ReplicaState};
-use crate::stamp::Stamp;
+use crate::replica_set::{Orders, ReplicaState};
+use crate::shard::{Part, PartOf};
+use crate::store::{Found, ReplicaStore, ReplicaStoreError, Size};
+use crate::timestamp::Stamp;
 
 /// The replicas whose status a probe requests. The values are part of the wire format.
 #[derive(Debug, Clone, Copy)]
@@ -31,14 +31,14 @@ pub(crate) enum Probe {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ReplicaStatus {
     pub(crate) state: ReplicaState,
-    pub(crate) orders: Orders,
+    pub(crate) shard_config: Orders,
     pub(crate) size: Size,
 }
 
 impl ReplicaStatus {
     /// Returns the status to assume for a worker older than 0.1.13, which tracks no replica state.
     pub(crate) fn assumed(size: Size) -> Self {
-        Self { state: ReplicaState::InSync, orders: Orders::default(), size }
+        Self { state: ReplicaState::InSync, shard_config: Orders::default(), size }
     }
 }
 
@@ -54,17 +54,22 @@ impl Probe {
     }
 
     /// Returns the probe that a reserved digest stands for, if any.
-    pub(crate) fn of(digest: ObjectDigest) -> Option<Self> {
+    pub(crate) fn from_digest(digest: ObjectDigest) -> Option<Self> {
         [Self::Shard, Self::Set].into_iter().find(|probe| probe.digest() == digest)
     }
 
     /// Builds the worker's answer to this probe.
-    pub(crate) fn answer(self, depot: &Depot, of: &PartOf, now_ms: u64) -> Result<Found, DepotError> {
-        let parts = match self {
-            Self::Shard => vec![of.part],
+    pub(crate) fn answer(
+        self,
+        store: &ReplicaStore,
+        shard_id: &PartOf,
+        now_ms: u64,
+    ) -> Result<Found, ReplicaStoreError> {
+        let shards = match self {
+            Self::Shard => vec![shard_id.part],
             Self::Set => Part::all().collect(),
         };
-        Ok(encode(&depot.statuses(&of.set, &parts)?, now_ms))
+        Ok(encode(&store.statuses(&shard_id.set, &shards)?, now_ms))
     }
 
     /// Decodes the answer to [`request`](Self::request). Returns `None` for a worker older than 0.1.13.

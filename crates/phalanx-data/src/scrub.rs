@@ -9,10 +9,10 @@ use crate::client::DataSet;
 use crate::cluster::Cluster;
 use crate::maintenance::{Reply, Request, request, verify};
 use crate::name::ObjectName;
-use crate::part::{Part, PartOf};
+use crate::shard::{Part, PartOf};
 
 /// The maximum number of workers that verify concurrently. Each one verifies one shard at a time.
-const WORKERS_AT_ONCE: usize = 8;
+const CONCURRENT_WORKERS_MAX: usize = 8;
 
 /// The maximum number of damaged objects that are named per worker.
 const NAMES_MAX: usize = 100;
@@ -43,9 +43,12 @@ impl DataSet {
         let cluster = self.cluster().as_ref();
         let Some(known) = cluster.set(self.name()).await? else { return Ok(None) };
         let mut shards: BTreeMap<NodeId, Vec<PartOf>> = BTreeMap::new();
-        for (part, orders) in Part::all().zip(&known.parts) {
-            for worker in orders.places.readers() {
-                shards.entry(worker.clone()).or_default().push(PartOf { set: self.name().clone(), part });
+        for (shard, shard_config) in Part::all().zip(&known.parts) {
+            for worker in shard_config.places.readers() {
+                shards
+                    .entry(worker.clone())
+                    .or_default()
+                    .push(PartOf { set: self.name().clone(), part: shard });
             }
         }
         let scrubs = stream::iter(shards).map(|(worker, shards)| async move {
@@ -53,7 +56,7 @@ impl DataSet {
             scrubbed.error = scrub(cluster, &worker, &shards, &mut scrubbed).await.err();
             (worker, scrubbed)
         });
-        Ok(Some(scrubs.buffer_unordered(WORKERS_AT_ONCE).collect().await))
+        Ok(Some(scrubs.buffer_unordered(CONCURRENT_WORKERS_MAX).collect().await))
     }
 }
 
@@ -63,15 +66,15 @@ async fn scrub(
     shards: &[PartOf],
     total: &mut Scrubbed,
 ) -> Result<(), String> {
-    for of in shards {
-        let verified = verify(cluster, worker, of).await.map_err(|error| error.to_string())?;
+    for shard_id in shards {
+        let verified = verify(cluster, worker, shard_id).await.map_err(|error| error.to_string())?;
         let verified = verified.ok_or("the worker's version cannot verify replicas: upgrade it")?;
         total.objects = total.objects.saturating_add(verified.objects);
         total.bytes = total.bytes.saturating_add(verified.bytes);
         total.damaged = total.damaged.saturating_add(verified.damaged);
         if verified.damaged > 0
             && let Ok(Some(Reply::Damaged(damaged))) =
-                request(cluster, worker, Request::Damaged { of: of.clone() }).await
+                request(cluster, worker, Request::Damaged { of: shard_id.clone() }).await
         {
             total.names.extend(damaged.into_iter().map(|(name, _)| name).take(NAMES_MAX - total.names.len()));
         }

@@ -7,17 +7,17 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::KnownSet;
-use crate::depot::Size;
 use crate::health::{OrphanedSet, SetHealth};
 use crate::name::SetName;
-use crate::part::Part;
 use crate::policy::Policy;
+use crate::shard::Part;
+use crate::store::Size;
 
 /// The format of [`SetQuestion`] and [`SetAnswer`].
-const FORM: u8 = 1;
+const FORMAT: u8 = 1;
 
 /// The format of [`SetRequest`] and [`SetReply`].
-const REQUEST_FORM: u8 = 2;
+const REQUEST_FORMAT: u8 = 2;
 
 /// A request to a control node about sets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -94,10 +94,10 @@ impl PartStatus {
     /// Returns the number of replicas that accept writes and equal the replica with the most entries.
     #[must_use]
     pub fn whole_copies(&self) -> usize {
-        let sizes = || self.copies.iter().filter_map(|copy| Some((copy, copy.size?)));
+        let sizes = || self.copies.iter().filter_map(|replica| Some((replica, replica.size?)));
         let fullest =
             sizes().max_by_key(|(_, size)| size.entries).map(|(_, size)| size.sum).unwrap_or_default();
-        sizes().filter(|(copy, size)| copy.is_present && size.sum == fullest).count()
+        sizes().filter(|(replica, size)| replica.is_present && size.sum == fullest).count()
     }
 }
 
@@ -138,27 +138,27 @@ pub enum SetReply {
     Adopted(Option<OrphanedSet>),
 }
 
-fn encode<T: Serialize>(form: u8, value: &T) -> Bytes {
-    let encoded = postcard::to_extend(value, vec![form]);
+fn encode<T: Serialize>(format: u8, value: &T) -> Bytes {
+    let encoded = postcard::to_extend(value, vec![format]);
     encoded.expect("names, numbers and bytes always encode").into()
 }
 
 /// Decodes a message, or returns `None` if it has another format.
-fn decode<T: DeserializeOwned>(form: u8, bytes: &[u8]) -> Option<T> {
-    postcard::from_bytes(bytes.strip_prefix(&[form])?).ok()
+fn decode<T: DeserializeOwned>(format: u8, bytes: &[u8]) -> Option<T> {
+    postcard::from_bytes(bytes.strip_prefix(&[format])?).ok()
 }
 
 impl SetQuestion {
     /// Serializes the request.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        encode(FORM, self)
+        encode(FORMAT, self)
     }
 
     /// Parses a request; `None` for one of another version.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        decode(FORM, bytes)
+        decode(FORMAT, bytes)
     }
 }
 
@@ -166,13 +166,13 @@ impl SetAnswer {
     /// Serializes the reply.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        encode(FORM, self)
+        encode(FORMAT, self)
     }
 
     /// Parses a reply; `None` for one of another version.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        decode(FORM, bytes)
+        decode(FORMAT, bytes)
     }
 }
 
@@ -180,13 +180,13 @@ impl SetRequest {
     /// Serializes the request.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        encode(REQUEST_FORM, self)
+        encode(REQUEST_FORMAT, self)
     }
 
     /// Parses a request; `None` for one of another version.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        decode(REQUEST_FORM, bytes)
+        decode(REQUEST_FORMAT, bytes)
     }
 }
 
@@ -194,12 +194,12 @@ impl SetReply {
     /// Serializes the reply.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        encode(REQUEST_FORM, self)
+        encode(REQUEST_FORMAT, self)
     }
 
     /// Parses a reply; `None` for one of another version.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        decode(REQUEST_FORM, bytes)
+        decode(REQUEST_FORMAT, bytes)
     }
 }

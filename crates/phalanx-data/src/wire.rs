@@ -7,13 +7,13 @@ use bytes::Bytes;
 use phalanx_jobs::{JobClass, Nothing};
 use serde::{Deserialize, Serialize};
 
-use crate::depot::{Found, Held, Released, Size, Sum, Version, Written};
 use crate::digest::ObjectDigest;
 use crate::entry::Entry;
 use crate::name::{ObjectName, SetName};
-use crate::part::{Part, PartOf};
-use crate::places::{Orders, PlacesNumber};
-use crate::stamp::Stamp;
+use crate::replica_set::{Orders, PlacesNumber};
+use crate::shard::{Part, PartOf};
+use crate::store::{Found, Held, Released, Size, Sum, Version, Written};
+use crate::timestamp::Stamp;
 
 /// The job class of replicated storage. A worker offers it once the application has registered a
 /// [`DataServer`](crate::DataServer).

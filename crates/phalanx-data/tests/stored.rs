@@ -11,19 +11,19 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use phalanx_data::{
-    Content, Depot, DepotConfig, Entry, ObjectDigest, ObjectName, Orders, PartOf, Places, PlacesNumber,
-    Stamp, What, Write, Written,
+    Content, Entry, ObjectDigest, ObjectName, Orders, PartOf, Places, PlacesNumber, ReplicaStore,
+    ReplicaStoreConfig, Stamp, What, Write, Written,
 };
 
 /// The time at which the fixture was written, in milliseconds since the Unix epoch.
-const THEN_MS: u64 = 1_766_300_000_000;
+const WRITTEN_MS: u64 = 1_766_300_000_000;
 
-fn stored() -> PathBuf {
+fn fixture_path() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/stored/format-1")
 }
 
-fn config() -> DepotConfig {
-    DepotConfig { cluster: "media".to_owned(), bytes_max: 1 << 30 }
+fn config() -> ReplicaStoreConfig {
+    ReplicaStoreConfig { cluster: "media".to_owned(), bytes_max: 1 << 30 }
 }
 
 /// Returns the content of an object that is large enough to be stored as a file.
@@ -38,16 +38,16 @@ fn write(name: &str, later_ms: u64, content: Option<&[u8]>) -> Write {
         digest: ObjectDigest::of(content),
     });
     let number = PlacesNumber { count: 3, lot: 9 };
-    let places = Places {
+    let replica_set = Places {
         number,
         present: ["disk-1".parse().unwrap()].into(),
         former: ["old".parse().unwrap()].into(),
     };
     Write {
         of: PartOf::holding(&"photos".parse().unwrap(), &name),
-        orders: Orders { places, floor: Stamp { ms: 5, lot: 0 }, keep_ms: Some(1 << 40) },
+        orders: Orders { places: replica_set, floor: Stamp { ms: 5, lot: 0 }, keep_ms: Some(1 << 40) },
         name,
-        entry: Entry { stamp: Stamp { ms: THEN_MS + later_ms, lot: 7 }, what },
+        entry: Entry { stamp: Stamp { ms: WRITTEN_MS + later_ms, lot: 7 }, what },
         content: content.map_or(Content::None, |content| Content::Small(Bytes::copy_from_slice(content))),
     }
 }
@@ -77,43 +77,44 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-fn write_anew() {
-    let folder = stored();
+fn regenerate_fixture() {
+    let directory = fixture_path();
     // The fixture may not exist yet.
-    let _ = fs::remove_dir_all(&folder);
-    let depot = Arc::new(Depot::open(&folder, config()).unwrap());
-    let mut arrival = depot.arrive(77, film().len() as u64).unwrap();
-    arrival.take(&film()).unwrap();
-    arrival.finish().unwrap();
+    let _ = fs::remove_dir_all(&directory);
+    let store = Arc::new(ReplicaStore::open(&directory, config()).unwrap());
+    let mut upload = store.arrive(77, film().len() as u64).unwrap();
+    upload.take(&film()).unwrap();
+    upload.finish().unwrap();
     for write in writes() {
-        assert_eq!(depot.write(THEN_MS, &"disk-1".parse().unwrap(), &[write]).unwrap(), [Written::Kept]);
+        assert_eq!(store.write(WRITTEN_MS, &"disk-1".parse().unwrap(), &[write]).unwrap(), [Written::Kept]);
     }
-    drop(depot);
-    redb::Database::open(folder.join("index.redb")).unwrap().compact().unwrap();
+    drop(store);
+    redb::Database::open(directory.join("index.redb")).unwrap().compact().unwrap();
 }
 
 #[test]
-fn what_format_1_has_stored_opens_whole() {
+fn format_1_fixture_is_fully_readable() {
     if std::env::var_os("PHALANX_WRITE_STORED").is_some() {
-        write_anew();
+        regenerate_fixture();
     }
-    let folder = tempfile::TempDir::new().unwrap();
-    copy(&stored(), folder.path());
-    let depot = Depot::open(folder.path(), config()).unwrap();
+    let directory = tempfile::TempDir::new().unwrap();
+    copy(&fixture_path(), directory.path());
+    let store = ReplicaStore::open(directory.path(), config()).unwrap();
     let [_, cat, film_written, _, dog] = writes().try_into().unwrap();
-    let found = |write: &Write| depot.get(&write.of, &write.name).unwrap().unwrap();
+    let found = |write: &Write| store.get(&write.of, &write.name).unwrap().unwrap();
     assert_eq!((found(&cat).entry, found(&cat).content.unwrap()), (cat.entry, "purr".into()));
     assert_eq!(found(&dog).entry, dog.entry);
     assert_eq!(found(&film_written).entry, film_written.entry);
     let mut content = Vec::new();
-    let mut file = depot.file(&film_written.of, &film_written.name, &film_written.entry).unwrap();
+    let mut file = store.file(&film_written.of, &film_written.name, &film_written.entry).unwrap();
     std::io::Read::read_to_end(&mut file, &mut content).unwrap();
     assert_eq!(content, film());
-    let former = depot.version(&cat.of, &cat.name, ObjectDigest::of(b"meow")).unwrap().unwrap();
+    let former = store.version(&cat.of, &cat.name, ObjectDigest::of(b"meow")).unwrap().unwrap();
     assert_eq!(former.content.unwrap(), "meow");
-    let (_, orders) = depot.copies().unwrap().into_iter().find(|(of, _)| *of == cat.of).unwrap();
-    assert_eq!(orders, cat.orders);
+    let (_, shard_config) =
+        store.copies().unwrap().into_iter().find(|(shard_id, _)| *shard_id == cat.of).unwrap();
+    assert_eq!(shard_config, cat.orders);
     // The opened store accepts new writes.
     let later = write("cat.jpg", 9, Some(b"hiss"));
-    assert_eq!(depot.write(THEN_MS + 9, &"disk-1".parse().unwrap(), &[later]).unwrap(), [Written::Kept]);
+    assert_eq!(store.write(WRITTEN_MS + 9, &"disk-1".parse().unwrap(), &[later]).unwrap(), [Written::Kept]);
 }

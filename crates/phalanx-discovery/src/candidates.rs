@@ -25,13 +25,13 @@ impl Candidates {
     /// Appends a candidate. Returns `false`, without adding it, if it is a duplicate or the list already has
     /// [`Candidates::LENGTH_MAX`] entries.
     pub fn add(&mut self, candidate: Candidate) -> bool {
-        let way = |candidate: &Candidate| (candidate.socket, candidate.address.transport());
-        let repeats = self.0.iter().any(|known| way(known) == way(&candidate));
-        let takes = !repeats && self.0.len() < Self::LENGTH_MAX;
-        if takes {
+        let key = |candidate: &Candidate| (candidate.socket, candidate.address.transport());
+        let is_duplicate = self.0.iter().any(|known| key(known) == key(&candidate));
+        let is_accepted = !is_duplicate && self.0.len() < Self::LENGTH_MAX;
+        if is_accepted {
             self.0.push(candidate);
         }
-        takes
+        is_accepted
     }
 
     /// Iterates over the candidates in dialing order.
@@ -91,7 +91,7 @@ mod tests {
     use phalanx_base::TransportKind;
 
     #[test]
-    fn candidates_keep_their_order_their_cap_and_no_repeat() {
+    fn candidates_are_ordered_capped_and_deduplicated() {
         let candidate = |port| {
             let socket = SocketAddr::from(([10, 0, 0, 1], port));
             Candidate { address: socket.into(), socket }

@@ -84,7 +84,7 @@ pub trait Discover: Send + Sync + 'static {
 #[derive(Debug, thiserror::Error)]
 pub enum DiscoverError {
     /// No name could be resolved, and there were no other candidates.
-    #[error("found no control node: {first}{}", others(*.failed))]
+    #[error("found no control node: {first}{}", more_failures_suffix(*.failed))]
     Unresolved {
         /// The first name resolution error.
         first: ResolveError,
@@ -103,7 +103,7 @@ impl DiscoverError {
     }
 }
 
-fn others(failed: usize) -> String {
+fn more_failures_suffix(failed: usize) -> String {
     match failed {
         0 | 1 => String::new(),
         failed => format!(" (and {} more failed)", failed - 1),
@@ -141,11 +141,11 @@ impl Discover for DynDiscover {
     }
 
     fn refresh(&self) -> Refresh {
-        self.0.refresh_of()
+        self.0.dyn_refresh()
     }
 
     fn name(&self) -> &'static str {
-        self.0.name_of()
+        self.0.dyn_name()
     }
 }
 
@@ -168,8 +168,8 @@ trait Erased: Send + Sync + 'static {
         who: &'a Announcement,
         withdrawn: BoxFuture<'a, ()>,
     ) -> BoxFuture<'a, Result<(), DiscoverError>>;
-    fn refresh_of(&self) -> Refresh;
-    fn name_of(&self) -> &'static str;
+    fn dyn_refresh(&self) -> Refresh;
+    fn dyn_name(&self) -> &'static str;
 }
 
 impl<D: Discover> Erased for D {
@@ -193,11 +193,11 @@ impl<D: Discover> Erased for D {
         Box::pin(self.announce(context, who, withdrawn))
     }
 
-    fn refresh_of(&self) -> Refresh {
+    fn dyn_refresh(&self) -> Refresh {
         self.refresh()
     }
 
-    fn name_of(&self) -> &'static str {
+    fn dyn_name(&self) -> &'static str {
         self.name()
     }
 }

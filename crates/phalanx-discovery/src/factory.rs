@@ -10,12 +10,12 @@ impl StrategyAddress {
     /// # Errors Returns [`StrategyError`] if the address is invalid or this build does not include the
     /// strategy.
     pub fn strategy(mut self) -> Result<DynDiscover, StrategyError> {
-        let made = self.make()?;
+        let strategy = self.build()?;
         self.finish()?;
-        Ok(made)
+        Ok(strategy)
     }
 
-    fn make(&mut self) -> Result<DynDiscover, StrategyError> {
+    fn build(&mut self) -> Result<DynDiscover, StrategyError> {
         match self.kind() {
             #[cfg(feature = "dns")]
             StrategyKind::Auto

@@ -13,15 +13,15 @@ use std::time::Duration;
 
 use phalanx_base::{Address, saved_text};
 
-use crate::odd_lines::{OddLine, OddLines};
-use crate::watched::{Stamp, Watched};
+use crate::invalid_lines::{InvalidLine, InvalidLineLog};
+use crate::watched_path::{FileVersion, WatchedPath};
 use crate::{
     Attempt, Candidates, Discover, DiscoverContext, DiscoverError, DynDiscover, PeersError, Refresh,
     StaticPeers, StrategyAddress, StrategyError,
 };
 
 /// How often [`Discover::changed`] polls the file: often enough for a user who has just saved it.
-const LOOK_PAUSE: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A strategy that reads the addresses of control nodes from a file, which may change at any time.
 ///
@@ -44,21 +44,21 @@ const LOOK_PAUSE: Duration = Duration::from_secs(1);
 /// ```
 #[derive(Debug)]
 pub struct PeersFile {
-    file: Watched,
+    file: WatchedPath,
     refresh: Refresh,
     /// The contents last read. Reusing their `StaticPeers` avoids repeating the warning for a name that keeps
     /// failing.
-    last: Mutex<Option<Known>>,
-    odd: OddLines,
+    last: Mutex<Option<ParsedFile>>,
+    invalid: InvalidLineLog,
 }
 
 /// The text of a peers file, and the peers parsed from it.
 #[derive(Debug, Clone)]
-struct Known {
+struct ParsedFile {
     text: Arc<str>,
     peers: Arc<StaticPeers>,
     /// The entries that were ignored because they are not valid addresses.
-    odd: Arc<[OddLine]>,
+    invalid: Arc<[InvalidLine]>,
 }
 
 /// An error from reading or parsing a peers file.
@@ -75,7 +75,7 @@ enum FileError {
     #[error("{0}: {1}")]
     Peers(PathBuf, #[source] PeersError),
     #[error("{0} contains no valid address: {1}")]
-    NoneReadable(PathBuf, OddLine),
+    NoValidAddress(PathBuf, InvalidLine),
 }
 
 impl PeersFile {
@@ -85,8 +85,8 @@ impl PeersFile {
     /// Creates a strategy for the file at `path`. The file is not accessed until the first lookup.
     #[must_use]
     pub fn new(path: impl Into<PathBuf>) -> Self {
-        let (file, refresh) = (Watched::new(path.into()), Refresh::default());
-        Self { file, refresh, last: Mutex::new(None), odd: OddLines::default() }
+        let (file, refresh) = (WatchedPath::new(path.into()), Refresh::default());
+        Self { file, refresh, last: Mutex::new(None), invalid: InvalidLineLog::default() }
     }
 
     /// Sets how often the file is read until the cluster has formed.
@@ -96,48 +96,52 @@ impl PeersFile {
     }
 
     /// Reads and parses the current contents of the peers file.
-    async fn read(&self) -> Result<Known, DiscoverError> {
+    async fn read(&self) -> Result<ParsedFile, DiscoverError> {
         let path = self.file.path().to_owned();
-        let read = tokio::task::spawn_blocking(move || (Stamp::of(&path), read(&path)));
-        let (stamp, text) = read.await.map_err(DiscoverError::other)?;
-        self.file.note(stamp);
+        let read = tokio::task::spawn_blocking(move || (FileVersion::of(&path), read(&path)));
+        let (version, text) = read.await.map_err(DiscoverError::other)?;
+        self.file.update(version);
         self.parse(&text.map_err(DiscoverError::other)?).map_err(DiscoverError::other)
     }
 
-    fn parse(&self, text: &str) -> Result<Known, FileError> {
+    fn parse(&self, text: &str) -> Result<ParsedFile, FileError> {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(known) = last.as_ref().filter(|known| *known.text == *text) {
-            return Ok(known.clone());
+        if let Some(parsed) = last.as_ref().filter(|parsed| *parsed.text == *text) {
+            return Ok(parsed.clone());
         }
         let path = self.file.path();
-        let (addresses, odd) = addresses(text);
+        let (addresses, invalid) = addresses(text);
         if addresses.len() > StaticPeers::PEERS_MAX {
             return Err(FileError::Peers(path.to_owned(), PeersError::TooMany));
         }
-        if let ([], [first, ..]) = (&addresses[..], &odd[..]) {
-            return Err(FileError::NoneReadable(path.to_owned(), first.clone()));
+        if let ([], [first, ..]) = (&addresses[..], &invalid[..]) {
+            return Err(FileError::NoValidAddress(path.to_owned(), first.clone()));
         }
-        self.odd.tell(path, odd.clone());
-        let known =
-            Known { text: text.into(), peers: Arc::new(StaticPeers::new(addresses)), odd: odd.into() };
-        *last = Some(known.clone());
-        Ok(known)
+        self.invalid.report(path, invalid.clone());
+        let parsed = ParsedFile {
+            text: text.into(),
+            peers: Arc::new(StaticPeers::new(addresses)),
+            invalid: invalid.into(),
+        };
+        *last = Some(parsed.clone());
+        Ok(parsed)
     }
 }
 
 /// Parses `text` into valid addresses and invalid entries.
-fn addresses(text: &str) -> (Vec<Address>, Vec<OddLine>) {
-    let (mut addresses, mut odd) = (Vec::new(), Vec::new());
+fn addresses(text: &str) -> (Vec<Address>, Vec<InvalidLine>) {
+    let (mut addresses, mut invalid) = (Vec::new(), Vec::new());
     for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {
-        let said = line.split('#').next().unwrap_or_default();
-        for word in said.split(|c: char| c == ',' || c.is_whitespace()).filter(|word| !word.is_empty()) {
-            match word.parse() {
+        let content = line.split('#').next().unwrap_or_default();
+        for token in content.split(|c: char| c == ',' || c.is_whitespace()).filter(|token| !token.is_empty())
+        {
+            match token.parse() {
                 Ok(address) => addresses.push(address),
-                Err(error) => odd.push(OddLine::new(number, word.as_bytes(), &error)),
+                Err(error) => invalid.push(InvalidLine::new(number, token.as_bytes(), &error)),
             }
         }
     }
-    (addresses, odd)
+    (addresses, invalid)
 }
 
 /// Reads the peers file as text. The path may refer to any type of file, of any size or encoding.
@@ -163,27 +167,27 @@ fn read(path: &Path) -> Result<String, FileError> {
     Ok(saved_text(&bytes).map_or_else(|_| String::from_utf8_lossy(&bytes).into_owned(), Cow::into_owned))
 }
 
-impl Known {
+impl ParsedFile {
     /// Returns the valid addresses and the ignored entries as lines for the journal.
     fn lines(&self) -> Vec<String> {
         let peers = self.peers.addresses().map(ToString::to_string);
-        peers.chain(self.odd.iter().map(|odd| format!("ignored: {odd}"))).collect()
+        peers.chain(self.invalid.iter().map(|invalid| format!("ignored: {invalid}"))).collect()
     }
 }
 
 impl Discover for PeersFile {
     async fn find(&self, context: &DiscoverContext) -> Result<Candidates, DiscoverError> {
-        let known = self.read().await;
+        let parsed = self.read().await;
         context.tried(|| Attempt {
             kind: "file",
             name: self.file.path().display().to_string(),
-            outcome: known.as_ref().map(Known::lines).map_err(ToString::to_string),
+            outcome: parsed.as_ref().map(ParsedFile::lines).map_err(ToString::to_string),
         });
-        known?.peers.find(context).await
+        parsed?.peers.find(context).await
     }
 
     async fn changed(&self, _: &DiscoverContext) {
-        self.file.changed(LOOK_PAUSE).await;
+        self.file.changed(POLL_INTERVAL).await;
     }
 
     fn refresh(&self) -> Refresh {
@@ -196,7 +200,7 @@ pub(crate) fn from_address(address: &mut StrategyAddress) -> Result<DynDiscover,
     let path = match (address.hosts(), address.path()) {
         ([], Some(path)) if path.len() > 1 => path.to_owned(),
         _ => {
-            return Err(address.wrong(
+            return Err(address.invalid(
                 "file discovery takes a path and no host, as in \
                  phalanx:///etc/phalanx/peers;discover=file",
             ));
@@ -212,7 +216,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn comments_and_separators_are_read() {
+    fn comments_and_separators_are_parsed() {
         let file = PeersFile::new("peers");
         let text = "# ours\n10.0.0.1, a:5 # the first two\r\n\n[::1]:9;transport=quic\n#10.0.0.9\n";
         let peers = file.parse(text).unwrap().peers;
@@ -223,44 +227,48 @@ mod tests {
     }
 
     #[test]
-    fn an_odd_line_costs_itself_only() {
+    fn invalid_entry_does_not_affect_others() {
         let file = PeersFile::new("peers");
-        let known =
+        let parsed =
             file.parse("\u{feff}10.0.0.1\n10.0.0, 10.0.0.2 # b\u{fffd}ro\n<<<< HEAD\nhttp://a\n").unwrap();
-        let lines = known.lines();
+        let lines = parsed.lines();
         assert_eq!(lines[..3], ["phalanx://10.0.0.1", "phalanx://10.0.0.2", "phalanx://head"]);
-        assert_eq!(known.odd.iter().map(|odd| odd.number).collect::<Vec<_>>(), [2, 3, 4], "{lines:?}");
+        assert_eq!(
+            parsed.invalid.iter().map(|invalid| invalid.number).collect::<Vec<_>>(),
+            [2, 3, 4],
+            "{lines:?}"
+        );
         assert!(lines[3].starts_with("ignored: line 2, \"10.0.0\": "), "{lines:?}");
         let error = file.parse("# ours\n10.0.0\n").map(|_| ()).unwrap_err().to_string();
         assert!(error.starts_with("peers contains no valid address: line 2, \"10.0.0\""), "{error}");
     }
 
     #[test]
-    fn a_list_is_read_as_editors_save_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("peers");
+    fn common_encodings_and_line_endings_are_accepted() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("peers");
         let text = "# ours\r\n10.0.0.1:7000\r\n10.0.0.2:7000\r\n";
         let wide: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
-        let mark: &[u8] = b"\xef\xbb\xbf";
-        for bytes in [[mark, text.as_bytes()].concat(), wide, text.replace("\r\n", "\r").into_bytes()] {
+        let bom: &[u8] = b"\xef\xbb\xbf";
+        for bytes in [[bom, text.as_bytes()].concat(), wide, text.replace("\r\n", "\r").into_bytes()] {
             std::fs::write(&path, &bytes).unwrap();
             let peers = PeersFile::new(&path).parse(&read(&path).unwrap()).unwrap().peers;
             assert_eq!(peers.addresses().len(), 2, "{}", bytes.escape_ascii());
         }
         std::fs::write(&path, b"# Z\xfcrich\n10.0.0.1:7000\nZ\xfcrich\n").unwrap();
-        let known = PeersFile::new(&path).parse(&read(&path).unwrap()).unwrap();
-        assert_eq!((known.peers.addresses().len(), known.odd.len()), (1, 1), "{:?}", known.lines());
+        let parsed = PeersFile::new(&path).parse(&read(&path).unwrap()).unwrap();
+        assert_eq!((parsed.peers.addresses().len(), parsed.invalid.len()), (1, 1), "{:?}", parsed.lines());
     }
 
     #[test]
-    fn its_address_is_a_path() {
-        for wrong in [
+    fn strategy_address_must_be_a_path() {
+        for text in [
             "phalanx://;discover=file",
             "phalanx:///;discover=file",
             "phalanx://etc/peers;discover=file",
             "phalanx:///p;discover=file;x=y",
         ] {
-            assert!(wrong.parse::<StrategyAddress>().unwrap().strategy().is_err(), "{wrong}");
+            assert!(text.parse::<StrategyAddress>().unwrap().strategy().is_err(), "{text}");
         }
         let address: StrategyAddress = "phalanx:///etc/peers;discover=file;refresh=2m".parse().unwrap();
         assert_eq!(Discover::refresh(&address.strategy().unwrap()).to_string(), "120s");
@@ -268,7 +276,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_is_peers_or_an_error(text in "\\PC{0,60}|([a-z0-9.:]{0,9}[,# \n]){0,9}") {
+        fn arbitrary_text_does_not_panic(text in "\\PC{0,60}|([a-z0-9.:]{0,9}[,# \n]){0,9}") {
             let _ = PeersFile::new("peers").parse(&text);
         }
     }

@@ -22,12 +22,12 @@ const LOOKUPS_MAX: usize = 8;
 /// use `SystemResolver` from the `hickory` feature.
 #[derive(Debug, Clone)]
 pub struct HostResolver {
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
 impl Default for HostResolver {
     fn default() -> Self {
-        Self { places: Arc::new(Semaphore::new(LOOKUPS_MAX)) }
+        Self { permits: Arc::new(Semaphore::new(LOOKUPS_MAX)) }
     }
 }
 
@@ -41,20 +41,20 @@ impl HostResolver {
     /// Calls `getaddrinfo` on a new thread. The thread holds its permit until the call returns, so slow name
     /// servers cannot cause an unbounded number of threads.
     async fn lookup(&self, name: &DnsName) -> Result<Vec<IpAddr>, String> {
-        let place = self.places.clone().acquire_owned().await.map_err(|error| error.to_string())?;
-        let (answer, answered) = oneshot::channel();
+        let permit = self.permits.clone().acquire_owned().await.map_err(|error| error.to_string())?;
+        let (sender, receiver) = oneshot::channel();
         let host = name.as_str().to_owned();
         let lookup = move || {
             let found = (host.as_str(), 0).to_socket_addrs();
             // The caller may have stopped waiting.
-            let _ = answer.send(found.map(|found| found.map(|socket| socket.ip()).collect()));
-            drop(place);
+            let _ = sender.send(found.map(|found| found.map(|socket| socket.ip()).collect()));
+            drop(permit);
         };
         thread::Builder::new()
             .name("phalanx-names".to_owned())
             .spawn(lookup)
             .map_err(|error| error.to_string())?;
-        let found = answered.await.map_err(|_| "the lookup thread exited without a result".to_owned())?;
+        let found = receiver.await.map_err(|_| "the lookup thread exited without a result".to_owned())?;
         found.map_err(|error| error.to_string())
     }
 }
@@ -76,15 +76,15 @@ impl Resolver for HostResolver {
     }
 
     fn srv<'a>(&'a self, owner: &'a RecordName) -> BoxFuture<'a, Result<Vec<SrvRecord>, ResolveError>> {
-        Box::pin(async move { Err(cannot_ask("SRV", owner)) })
+        Box::pin(async move { Err(unsupported_query_error("SRV", owner)) })
     }
 
     fn naptr<'a>(&'a self, owner: &'a RecordName) -> BoxFuture<'a, Result<Vec<NaptrRecord>, ResolveError>> {
-        Box::pin(async move { Err(cannot_ask("NAPTR", owner)) })
+        Box::pin(async move { Err(unsupported_query_error("NAPTR", owner)) })
     }
 }
 
-fn cannot_ask(kind: &'static str, owner: &RecordName) -> ResolveError {
+fn unsupported_query_error(kind: &'static str, owner: &RecordName) -> ResolveError {
     let reason =
         "this build cannot query DNS records other than addresses (enable the feature `dns` of phalanx)"
             .to_owned();
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn names_of_this_machine_are_found_and_records_are_refused_with_the_way_out() {
+    async fn localhost_resolves_and_record_queries_name_the_missing_feature() {
         let resolver = HostResolver::new();
         let found = resolver.resolve(&DnsName::new("localhost").unwrap()).await.unwrap();
         assert!(!found.is_empty() && found.iter().all(IpAddr::is_loopback), "{found:?}");
@@ -106,6 +106,6 @@ mod tests {
         assert!(resolver.naptr(&owner).await.is_err());
         // The lookup thread releases its permit shortly after it sends the result.
         let all = u32::try_from(LOOKUPS_MAX).unwrap();
-        assert!(resolver.places.acquire_many(all).await.is_ok());
+        assert!(resolver.permits.acquire_many(all).await.is_ok());
     }
 }

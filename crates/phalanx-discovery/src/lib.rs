@@ -15,12 +15,12 @@ mod file;
 mod host_resolver;
 #[cfg(any(feature = "kubernetes", feature = "etcd"))]
 mod http;
+#[cfg(any(feature = "hickory", feature = "kubernetes", feature = "etcd", all(feature = "file", unix)))]
+mod invalid_lines;
 #[cfg(feature = "kubernetes")]
 mod kubernetes;
 #[cfg(all(feature = "multicast", target_os = "linux"))]
 mod multicast;
-#[cfg(any(feature = "hickory", feature = "kubernetes", feature = "etcd", all(feature = "file", unix)))]
-mod odd_lines;
 mod refresh;
 #[cfg(all(feature = "registry", unix))]
 mod registry;
@@ -30,7 +30,7 @@ mod strategy;
 #[cfg(feature = "hickory")]
 mod system_resolver;
 #[cfg(all(any(feature = "file", feature = "registry"), unix))]
-mod watched;
+mod watched_path;
 
 pub use candidates::{Candidate, Candidates};
 pub use context::{Announcement, Attempt, ClusterScope, DiscoverContext, Journal};

@@ -39,15 +39,15 @@ impl FromStr for Refresh {
     type Err = RefreshError;
 
     fn from_str(text: &str) -> Result<Self, RefreshError> {
-        let wrong = || RefreshError(text.chars().take(40).collect());
+        let invalid = || RefreshError(text.chars().take(40).collect());
         if text.trim().eq_ignore_ascii_case("infinity") {
             return Ok(Self::Once);
         }
-        let TimeSpan(pause) = text.parse().map_err(|_| wrong())?;
-        if (Self::PAUSE_MIN..=Self::PAUSE_MAX).contains(&pause) {
-            Ok(Self::Every(pause))
+        let TimeSpan(interval) = text.parse().map_err(|_| invalid())?;
+        if (Self::PAUSE_MIN..=Self::PAUSE_MAX).contains(&interval) {
+            Ok(Self::Every(interval))
         } else {
-            Err(wrong())
+            Err(invalid())
         }
     }
 }
@@ -56,8 +56,10 @@ impl fmt::Display for Refresh {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Once => f.pad("infinity"),
-            Self::Every(pause) if pause.subsec_millis() == 0 => f.pad(&format!("{}s", pause.as_secs())),
-            Self::Every(pause) => f.pad(&format!("{}ms", pause.as_millis())),
+            Self::Every(interval) if interval.subsec_millis() == 0 => {
+                f.pad(&format!("{}s", interval.as_secs()))
+            }
+            Self::Every(interval) => f.pad(&format!("{}ms", interval.as_millis())),
         }
     }
 }
@@ -67,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_are_read_and_printed() {
+    fn intervals_are_parsed_and_displayed() {
         for (text, printed) in [
             ("5s", "5s"),
             ("1500ms", "1500ms"),
@@ -78,8 +80,8 @@ mod tests {
         ] {
             assert_eq!(text.parse::<Refresh>().unwrap().to_string(), printed);
         }
-        for wrong in ["", "5", "s", "-5s", "5M", "0s", "99ms", "25h", "99999999999999999h", "forever"] {
-            assert!(wrong.parse::<Refresh>().is_err(), "{wrong}");
+        for invalid in ["", "5", "s", "-5s", "5M", "0s", "99ms", "25h", "99999999999999999h", "forever"] {
+            assert!(invalid.parse::<Refresh>().is_err(), "{invalid}");
         }
     }
 }

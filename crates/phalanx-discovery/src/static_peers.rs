@@ -81,8 +81,8 @@ impl StaticPeers {
             if number > Self::PEERS_MAX {
                 return Err(PeersError::TooMany);
             }
-            let wrong = |reason| PeersError::Address { number, text: text.to_owned(), reason };
-            addresses.push(text.parse::<Address>().map_err(wrong)?);
+            let invalid = |reason| PeersError::Address { number, text: text.to_owned(), reason };
+            addresses.push(text.parse::<Address>().map_err(invalid)?);
         }
         Ok(Self::new(addresses))
     }

@@ -221,8 +221,8 @@ impl StrategyAddress {
         T: FromStr<Err: fmt::Display>,
     {
         let Some(value) = self.take(name) else { return Ok(None) };
-        let wrong = |error| self.wrong(format!("{name}={value}: {error}"));
-        value.parse().map(Some).map_err(wrong)
+        let invalid = |error| self.invalid(format!("{name}={value}: {error}"));
+        value.parse().map(Some).map_err(invalid)
     }
 
     /// Removes and parses the `refresh` parameter, or returns the default interval.
@@ -231,7 +231,7 @@ impl StrategyAddress {
     }
 
     /// Creates a [`StrategyError::Value`] for this address.
-    pub(crate) fn wrong(&self, reason: impl Into<String>) -> StrategyError {
+    pub(crate) fn invalid(&self, reason: impl Into<String>) -> StrategyError {
         StrategyError::Value { text: self.text.clone(), reason: reason.into() }
     }
 
@@ -251,16 +251,16 @@ impl FromStr for StrategyAddress {
         if text.len() > TEXT_BYTES_MAX {
             return Err(StrategyError::TooLong { bytes: text.len() });
         }
-        let owned = || quotable(text);
+        let owned = || redacted(text);
         let rest = match text.split_once("://") {
             None => text,
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case(Address::SCHEME) => rest,
             Some(_) => return Err(StrategyError::Scheme { text: owned() }),
         };
-        let (place, parameters) = rest.split_once(';').unwrap_or((rest, ""));
-        let (hosts, path) = match place.find('/') {
-            Some(at) => (&place[..at], Some(place[at..].to_owned())),
-            None => (place, None),
+        let (location, parameters) = rest.split_once(';').unwrap_or((rest, ""));
+        let (hosts, path) = match location.find('/') {
+            Some(at) => (&location[..at], Some(location[at..].to_owned())),
+            None => (location, None),
         };
         let hosts: Vec<_> = hosts.split(',').filter(|host| !host.is_empty()).collect();
         if hosts.len() > HOSTS_MAX {
@@ -270,20 +270,20 @@ impl FromStr for StrategyAddress {
         let mut parameters = parse_parameters(parameters, text)?;
         let kind = match parameters.remove("discover") {
             None => StrategyKind::Auto,
-            Some(word) => StrategyKind::ALL
+            Some(name) => StrategyKind::ALL
                 .into_iter()
-                .find(|kind| kind.as_str() == word)
-                .ok_or_else(|| StrategyError::Kind { text: owned(), found: word })?,
+                .find(|kind| kind.as_str() == name)
+                .ok_or_else(|| StrategyError::Kind { text: owned(), found: name })?,
         };
-        Ok(Self { text: quotable(text), kind, hosts, path, parameters })
+        Ok(Self { text: redacted(text), kind, hosts, path, parameters })
     }
 }
 
 /// Returns the address without its parameters, for errors and logs. A parameter may contain a password by
 /// mistake.
-fn quotable(text: &str) -> String {
+fn redacted(text: &str) -> String {
     match text.split_once(';') {
-        Some((place, _)) => format!("{place};…"),
+        Some((location, _)) => format!("{location};…"),
         None => text.to_owned(),
     }
 }
@@ -295,23 +295,23 @@ fn parse_host(host: &str, text: &str) -> Result<(Host, Option<u16>), StrategyErr
         Some(colon) if !host[colon + 1..].contains(':') => (&host[..colon], Some(&host[colon + 1..])),
         _ => (host, None),
     };
-    let reason = |reason| StrategyError::Host { text: quotable(text), reason };
+    let reason = |reason| StrategyError::Host { text: redacted(text), reason };
     let name = name.parse().map_err(reason)?;
     let Some(port) = port else { return Ok((name, None)) };
-    let wrong = || StrategyError::Port { text: quotable(text), found: port.to_owned() };
+    let invalid = || StrategyError::Port { text: redacted(text), found: port.to_owned() };
     let digits = port.bytes().all(|byte| byte.is_ascii_digit());
-    let port: u16 = if digits { port.parse().map_err(|_| wrong())? } else { return Err(wrong()) };
-    if port == 0 { Err(wrong()) } else { Ok((name, Some(port))) }
+    let port: u16 = if digits { port.parse().map_err(|_| invalid())? } else { return Err(invalid()) };
+    if port == 0 { Err(invalid()) } else { Ok((name, Some(port))) }
 }
 
 fn parse_parameters(parameters: &str, text: &str) -> Result<BTreeMap<String, String>, StrategyError> {
     let mut found = BTreeMap::new();
     for parameter in parameters.split(';').filter(|parameter| !parameter.is_empty()) {
         let found_name = parameter.split('=').next().unwrap_or_default();
-        let wrong = || StrategyError::Parameter { text: quotable(text), found: found_name.to_owned() };
-        let (name, value) = parameter.split_once('=').ok_or_else(wrong)?;
+        let invalid = || StrategyError::Parameter { text: redacted(text), found: found_name.to_owned() };
+        let (name, value) = parameter.split_once('=').ok_or_else(invalid)?;
         if name.is_empty() || found.insert(name.to_owned(), value.to_owned()).is_some() {
-            return Err(wrong());
+            return Err(invalid());
         }
     }
     Ok(found)
@@ -322,7 +322,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_text_is_taken_apart() {
+    fn address_is_parsed() {
         let text = "phalanx://10.0.0.1:2379,[::1]:2379,etcd-3/media;discover=etcd;refresh=2s;user=x";
         let mut address: StrategyAddress = text.parse().unwrap();
         assert_eq!((address.kind(), address.path()), (StrategyKind::Etcd, Some("/media")));
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_given_by_mistake_is_not_quoted() {
+    fn errors_do_not_quote_parameter_values() {
         for text in
             ["phalanx://a;discover=etcd;password=hush", "phalanx://a:0;password=hush", "http://a;hush=hush"]
         {
@@ -347,8 +347,8 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named() {
-        for (text, part) in [
+    fn invalid_addresses_are_rejected_with_a_reason() {
+        for (text, expected) in [
             ("http://a", "scheme"),
             ("phalanx://a:0", "port"),
             ("phalanx://a:+1", "port"),
@@ -359,7 +359,7 @@ mod tests {
             ("phalanx://a*b", "invalid host"),
         ] {
             let error = text.parse::<StrategyAddress>().unwrap_err().to_string();
-            assert!(error.contains(part), "{text}: {error}");
+            assert!(error.contains(expected), "{text}: {error}");
         }
     }
 }

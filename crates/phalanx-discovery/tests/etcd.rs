@@ -62,15 +62,15 @@ impl ClusterSeal for NoSeal {
     }
 }
 
-fn nobody() -> DiscoverContext {
+fn without_cluster() -> DiscoverContext {
     DiscoverContext::new(Arc::new(OneName), Arc::new(Counting(AtomicU64::new(0))))
 }
 
 fn member_of(cluster: &str) -> DiscoverContext {
-    nobody().with_cluster(ClusterScope { id: cluster.to_owned(), seal: Arc::new(NoSeal) })
+    without_cluster().with_cluster(ClusterScope { id: cluster.to_owned(), seal: Arc::new(NoSeal) })
 }
 
-fn who(node: &str, addresses: &str) -> Announcement {
+fn announcement(node: &str, addresses: &str) -> Announcement {
     let boot = Boot { node: node.parse().unwrap(), generation: Generation::from_u64(7) };
     Announcement { boot, addresses: addresses.parse::<AddressList>().unwrap() }
 }
@@ -82,7 +82,7 @@ fn sockets(found: &Candidates) -> Vec<String> {
 /// Repeats the lookup until it returns exactly `expected`.
 async fn wait_for(strategy: &Etcd, context: &DiscoverContext, expected: &[&str]) {
     let mut last = None;
-    let looking = async {
+    let polling = async {
         loop {
             let found = strategy.find(context).await;
             if found.as_ref().is_ok_and(|found| sockets(found) == expected) {
@@ -92,18 +92,18 @@ async fn wait_for(strategy: &Etcd, context: &DiscoverContext, expected: &[&str])
             sleep(Duration::from_millis(20)).await;
         }
     };
-    let found = timeout(Duration::from_secs(20), looking).await;
+    let found = timeout(Duration::from_secs(20), polling).await;
     found.unwrap_or_else(|_| panic!("expected {expected:?}, but the last lookup returned {last:?}"));
 }
 
 /// A node that stays announced in etcd until it is stopped or crashed.
-struct Announced {
+struct AnnouncedNode {
     task: tokio::task::JoinHandle<Result<(), String>>,
     stop: oneshot::Sender<()>,
 }
 
-impl Announced {
-    fn start(strategy: Etcd, context: DiscoverContext, who: Announcement) -> Self {
+impl AnnouncedNode {
+    fn start(strategy: Etcd, context: DiscoverContext, announcement: Announcement) -> Self {
         let (stop, stopped) = oneshot::channel::<()>();
         let task = tokio::spawn(async move {
             let withdrawn = Box::pin(async move {
@@ -112,7 +112,7 @@ impl Announced {
                     std::future::pending::<()>().await;
                 }
             });
-            strategy.announce(&context, &who, withdrawn).await.map_err(|error| error.to_string())
+            strategy.announce(&context, &announcement, withdrawn).await.map_err(|error| error.to_string())
         });
         Self { task, stop }
     }
@@ -140,18 +140,23 @@ fn record(cluster: &str, node: &str, address: &str) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn a_node_is_found_until_it_withdraws() {
+async fn node_is_found_until_it_withdraws() {
     let etcd = RealEtcd::start().await;
-    let one =
-        Announced::start(etcd.strategy(), member_of("abc"), who("media-1", "10.0.0.1:7001,10.0.1.1:7001"));
-    let two = Announced::start(etcd.strategy(), member_of("abc"), who("media-2", "etcd.example:7002"));
-    let other = Announced::start(etcd.strategy(), member_of("xyz"), who("media-1", "10.9.9.9:7001"));
+    let one = AnnouncedNode::start(
+        etcd.strategy(),
+        member_of("abc"),
+        announcement("media-1", "10.0.0.1:7001,10.0.1.1:7001"),
+    );
+    let two =
+        AnnouncedNode::start(etcd.strategy(), member_of("abc"), announcement("media-2", "etcd.example:7002"));
+    let other =
+        AnnouncedNode::start(etcd.strategy(), member_of("xyz"), announcement("media-1", "10.9.9.9:7001"));
     // A host name is published as is, and resolved by the node that finds it.
     let both = ["10.0.0.1:7001", "127.0.0.1:7002", "10.0.1.1:7001"];
     let found = etcd.strategy();
     wait_for(&found, &member_of("abc"), &both).await;
     wait_for(&found, &member_of("xyz"), &["10.9.9.9:7001"]).await;
-    wait_for(&found, &nobody(), &[both[0], both[1], "10.9.9.9:7001", both[2]]).await;
+    wait_for(&found, &without_cluster(), &[both[0], both[1], "10.9.9.9:7001", both[2]]).await;
 
     let journal = Journal::default();
     found.find(&member_of("abc").with_journal(journal.clone())).await.unwrap();
@@ -171,15 +176,18 @@ async fn a_node_is_found_until_it_withdraws() {
     );
     two.stop().await;
     other.stop().await;
-    assert!(found.find(&nobody()).await.unwrap().is_empty());
+    assert!(found.find(&without_cluster()).await.unwrap().is_empty());
 }
 
 #[tokio::test]
-async fn a_node_that_crashes_is_gone_after_its_time_to_live() {
+async fn crashed_node_disappears_after_its_ttl() {
     let etcd = RealEtcd::start().await;
     let ttl = Duration::from_secs(4);
-    let announced =
-        Announced::start(etcd.strategy().ttl(ttl), member_of("abc"), who("media-1", "10.0.0.1:1"));
+    let announced = AnnouncedNode::start(
+        etcd.strategy().ttl(ttl),
+        member_of("abc"),
+        announcement("media-1", "10.0.0.1:1"),
+    );
     let found = etcd.strategy();
     wait_for(&found, &member_of("abc"), &["10.0.0.1:1"]).await;
     // Lease renewals keep the record present at every lookup.
@@ -194,11 +202,14 @@ async fn a_node_that_crashes_is_gone_after_its_time_to_live() {
 }
 
 #[tokio::test]
-async fn a_lease_or_a_key_that_is_lost_is_made_anew() {
+async fn lost_lease_or_key_is_recreated() {
     let etcd = RealEtcd::start().await;
     let ttl = Duration::from_secs(9);
-    let announced =
-        Announced::start(etcd.strategy().ttl(ttl), member_of("abc"), who("media-1", "10.0.0.1:1"));
+    let announced = AnnouncedNode::start(
+        etcd.strategy().ttl(ttl),
+        member_of("abc"),
+        announcement("media-1", "10.0.0.1:1"),
+    );
     let (found, context) = (etcd.strategy(), member_of("abc"));
     wait_for(&found, &context, &["10.0.0.1:1"]).await;
     let leases = etcd.post("/v3/lease/leases", &json!({})).await;
@@ -216,7 +227,7 @@ async fn a_lease_or_a_key_that_is_lost_is_made_anew() {
 }
 
 #[tokio::test]
-async fn neighbours_and_strangers_are_left_out() {
+async fn other_prefixes_clusters_and_invalid_records_are_ignored() {
     let etcd = RealEtcd::start().await;
     put(&etcd, "/phalanx/abc/good", &record("abc", "good", "10.0.0.1:1")).await;
     for (key, value) in [
@@ -236,22 +247,22 @@ async fn neighbours_and_strangers_are_left_out() {
     let found = etcd.strategy().find(&member_of("abc").with_journal(journal.clone())).await.unwrap();
     assert_eq!(sockets(&found), ["10.0.0.1:1"]);
     let lines = journal.attempts().remove(0).outcome.unwrap();
-    for part in [
+    for expected in [
         "b ignored: the record belongs to another cluster",
         "c ignored: the key",
         "d ignored",
         "e ignored: the value is too long",
     ] {
-        assert!(lines.iter().any(|line| line.contains(part)), "{part}: {lines:?}");
+        assert!(lines.iter().any(|line| line.contains(expected)), "{expected}: {lines:?}");
     }
-    let elsewhere = etcd.strategy().prefix("/phalanx2").unwrap().find(&nobody()).await.unwrap();
+    let elsewhere = etcd.strategy().prefix("/phalanx2").unwrap().find(&without_cluster()).await.unwrap();
     assert_eq!(sockets(&elsewhere), ["10.8.8.1:1"]);
-    let all = etcd.strategy().find(&nobody()).await.unwrap();
+    let all = etcd.strategy().find(&without_cluster()).await.unwrap();
     assert_eq!(sockets(&all), ["10.8.8.3:1", "10.0.0.1:1", "10.8.8.2:1"]);
 }
 
 #[tokio::test]
-async fn a_watch_wakes_for_other_records_and_for_nothing_else() {
+async fn watch_wakes_only_when_addresses_change() {
     let mut etcd = RealEtcd::start().await;
     let (found, context) = (etcd.strategy(), member_of("abc"));
     put(&etcd, "/phalanx/abc/a", &record("abc", "a", "10.0.0.1:1")).await;
@@ -295,7 +306,7 @@ async fn a_watch_wakes_for_other_records_and_for_nothing_else() {
 
 /// Follows a node's usual cycle: look up, wait a while for a change, and look up again.
 #[tokio::test]
-async fn one_list_and_one_watch_live_across_all_look_ups() {
+async fn lookups_share_one_list_and_one_watch() {
     let etcd = RealEtcd::start().await;
     let (found, context) = (etcd.strategy(), member_of("abc"));
     put(&etcd, "/phalanx/abc/a", &record("abc", "a", "10.0.0.1:1")).await;
@@ -320,12 +331,12 @@ async fn one_list_and_one_watch_live_across_all_look_ups() {
 }
 
 #[tokio::test]
-async fn an_announcement_outlives_a_restart_of_etcd() {
+async fn announcement_survives_an_etcd_restart() {
     let mut etcd = RealEtcd::start().await;
-    let announced = Announced::start(
+    let announced = AnnouncedNode::start(
         etcd.strategy().ttl(Duration::from_secs(12)),
         member_of("abc"),
-        who("media-1", "10.0.0.1:1"),
+        announcement("media-1", "10.0.0.1:1"),
     );
     let (found, context) = (etcd.strategy(), member_of("abc"));
     wait_for(&found, &context, &["10.0.0.1:1"]).await;
@@ -338,30 +349,32 @@ async fn an_announcement_outlives_a_restart_of_etcd() {
 }
 
 #[tokio::test]
-async fn an_announcement_that_cannot_be_kept_says_so() {
+async fn announcement_fails_if_it_cannot_be_renewed() {
     let mut etcd = RealEtcd::start().await;
     let strategy = etcd.strategy().ttl(Duration::from_secs(2)).request_time_max(Duration::from_millis(500));
-    let announced = Announced::start(strategy, member_of("abc"), who("media-1", "10.0.0.1:1"));
+    let announced = AnnouncedNode::start(strategy, member_of("abc"), announcement("media-1", "10.0.0.1:1"));
     wait_for(&etcd.strategy(), &member_of("abc"), &["10.0.0.1:1"]).await;
     etcd.kill();
     let ended =
         timeout(Duration::from_secs(10), announced.task).await.expect("the two-second TTL has expired");
     let error = ended.unwrap().unwrap_err();
     assert!(error.contains("lease could not be renewed") && error.contains("no etcd member"), "{error}");
-    let again = Announced::start(etcd.strategy(), member_of("abc"), who("media-1", "10.0.0.1:1"));
+    let again =
+        AnnouncedNode::start(etcd.strategy(), member_of("abc"), announcement("media-1", "10.0.0.1:1"));
     let error = timeout(Duration::from_secs(10), again.task).await.unwrap().unwrap().unwrap_err();
     assert!(error.contains("no etcd member responded"), "{error}");
-    let nameless = Announced::start(etcd.strategy(), nobody(), who("media-1", "10.0.0.1:1"));
+    let nameless =
+        AnnouncedNode::start(etcd.strategy(), without_cluster(), announcement("media-1", "10.0.0.1:1"));
     assert!(nameless.task.await.unwrap().unwrap_err().contains("cluster"));
 }
 
 #[tokio::test]
-async fn dead_members_hold_up_nobody() {
+async fn dead_members_are_skipped() {
     let mut members = RealEtcd::start_three().await;
     put(&members[1], "/phalanx/abc/a", &record("abc", "a", "10.0.0.1:1")).await;
     // The endpoints are a closed port, a listener that never responds, and the three real members.
-    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let mut ports = vec![free_port(), silent.local_addr().unwrap().port()];
+    let unresponsive = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut ports = vec![free_port(), unresponsive.local_addr().unwrap().port()];
     ports.extend(members.iter().map(|member| member.port));
     let found = strategy(&ports).request_time_max(Duration::from_secs(2));
     let context = member_of("abc");
@@ -377,11 +390,11 @@ async fn dead_members_hold_up_nobody() {
     let journal = Journal::default();
     found.find(&context.clone().with_journal(journal.clone())).await.unwrap();
     assert_eq!(journal.attempts().len(), 1);
-    let announced = Announced::start(strategy(&ports), context.clone(), who("b", "10.0.0.2:1"));
+    let announced = AnnouncedNode::start(strategy(&ports), context.clone(), announcement("b", "10.0.0.2:1"));
     wait_for(&found, &context, &["10.0.0.1:1", "10.0.0.2:1"]).await;
     members[0].kill();
-    let patient = strategy(&ports[2..]);
-    wait_for(&patient, &context, &["10.0.0.1:1", "10.0.0.2:1"]).await;
+    let members_only = strategy(&ports[2..]);
+    wait_for(&members_only, &context, &["10.0.0.1:1", "10.0.0.2:1"]).await;
     wait_for(&found, &context, &["10.0.0.1:1", "10.0.0.2:1"]).await;
     announced.stop().await;
     wait_for(&found, &context, &["10.0.0.1:1"]).await;
@@ -407,9 +420,9 @@ async fn enable_users(etcd: &RealEtcd) {
 }
 
 #[tokio::test]
-async fn users_and_passwords_are_used_where_etcd_asks_for_them() {
+async fn credentials_are_used_when_etcd_requires_them() {
     let mut etcd = RealEtcd::start().await;
-    let password_file = etcd.folder.path().join("password");
+    let password_file = etcd.directory.path().join("password");
     std::fs::write(&password_file, "secret-1\n").unwrap();
     let as_user = |name: &str| etcd.strategy().user(name, &password_file);
     let (media, guest) = (as_user("media"), as_user("guest"));
@@ -434,10 +447,10 @@ async fn users_and_passwords_are_used_where_etcd_asks_for_them() {
     assert_eq!(media.find(&context).await.unwrap().len(), 1);
 
     std::fs::write(&password_file, "secret-1").unwrap();
-    let announced = Announced::start(
+    let announced = AnnouncedNode::start(
         etcd.strategy().user("media", &password_file).ttl(Duration::from_secs(3)),
         context.clone(),
-        who("b", "10.0.0.2:1"),
+        announcement("b", "10.0.0.2:1"),
     );
     wait_for(&media, &context, &["10.0.0.1:1", "10.0.0.2:1"]).await;
     let woken = async {
@@ -457,10 +470,10 @@ async fn users_and_passwords_are_used_where_etcd_asks_for_them() {
 }
 
 #[tokio::test]
-async fn https_checks_the_member_and_shows_a_certificate() {
-    let (authority, folder) = (Authority::new(), tempfile::TempDir::new().unwrap());
+async fn https_verifies_the_member_and_presents_a_client_certificate() {
+    let (authority, directory) = (Authority::new(), tempfile::TempDir::new().unwrap());
     let file = |name: &str, text: &str| {
-        let path = folder.path().join(name);
+        let path = directory.path().join(name);
         std::fs::write(&path, text).unwrap();
         path.display().to_string()
     };
@@ -486,35 +499,38 @@ async fn https_checks_the_member_and_shows_a_certificate() {
     assert!(found.find(&context).await.unwrap().is_empty());
     assert_eq!(found.refresh(), Refresh::Every(Duration::from_secs(3)));
     let node = etcd.strategy().prefix("/media").unwrap().ca_file(&ca).identity(&client, &client_key);
-    let announced = Announced::start(node, context.clone(), who("a", "10.0.0.1:1"));
+    let announced = AnnouncedNode::start(node, context.clone(), announcement("a", "10.0.0.1:1"));
     timeout(Duration::from_secs(10), found.changed(&context)).await.expect("a node was added");
     assert_eq!(sockets(&found.find(&context).await.unwrap()), ["10.0.0.1:1"]);
     announced.stop().await;
 
-    let stranger = file("stranger.pem", &Authority::new().pem());
-    for (strategy, part) in [
+    let untrusted_ca = file("stranger.pem", &Authority::new().pem());
+    for (strategy, expected) in [
         (etcd.strategy().ca_file(&ca), "ertificate"),
-        (etcd.strategy().ca_file(stranger).identity(&client, &client_key), "ertificate"),
+        (etcd.strategy().ca_file(untrusted_ca).identity(&client, &client_key), "ertificate"),
         (etcd.strategy().ca_file("/nowhere/ca.pem"), "cannot read /nowhere/ca.pem"),
         (etcd.strategy().ca_file(&ca).identity(&client, &ca), "private key"),
         (etcd.strategy(), "no etcd member responded"),
     ] {
         let error = strategy.find(&context).await.unwrap_err().to_string();
-        assert!(error.contains(part), "{part}: {error}");
+        assert!(error.contains(expected), "{expected}: {error}");
     }
 }
 
 /// Checks that each common misconfiguration of etcd's gateway or certificates produces an error with a hint.
 #[tokio::test]
-async fn every_trap_of_the_gateway_is_named() {
-    let refused = async |strategy: Etcd, part: &str| {
+async fn gateway_misconfigurations_produce_hints() {
+    let assert_fails = async |strategy: Etcd, expected: &str| {
         let error = strategy.find(&member_of("abc")).await.unwrap_err().to_string();
-        assert!(error.contains(part), "{part}: {error}");
+        assert!(error.contains(expected), "{expected}: {error}");
     };
     // The gateway is disabled, as it is by default with a configuration file.
     let off = RealEtcd::start_with("http", &["--enable-grpc-gateway=false".to_owned()]).await;
-    refused(off.strategy(), "404 page not found; etcd's HTTP gateway is disabled: set enable-grpc-gateway")
-        .await;
+    assert_fails(
+        off.strategy(),
+        "404 page not found; etcd's HTTP gateway is disabled: set enable-grpc-gateway",
+    )
+    .await;
     // Newer etcd versions can serve HTTP on a separate address. This listener imitates a gRPC-only port by
     // sending an HTTP/2 frame.
     let grpc = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -524,17 +540,17 @@ async fn every_trap_of_the_gateway_is_named() {
             let _ = tokio::io::AsyncWriteExt::write_all(&mut stream, &[0, 0, 0, 4, 0, 0, 0, 0, 0]).await;
         }
     });
-    refused(strategy(&[port]), "listen-client-http-urls").await;
+    assert_fails(strategy(&[port]), "listen-client-http-urls").await;
 
-    let (authority, folder) = (Authority::new(), tempfile::TempDir::new().unwrap());
+    let (authority, directory) = (Authority::new(), tempfile::TempDir::new().unwrap());
     let file = |name: &str, text: &str| {
-        let path = folder.path().join(name);
+        let path = directory.path().join(name);
         std::fs::write(&path, text).unwrap();
         path.display().to_string()
     };
     let ca = file("ca.pem", &authority.pem());
     let pair = |name: &str, params: CertificateParams| {
-        let (certificate, key) = authority.leaf_of(&params);
+        let (certificate, key) = authority.leaf_with(&params);
         (file(&format!("{name}.pem"), &certificate), file(&format!("{name}.key"), &key))
     };
     let named = |names: &[&str], common_name: Option<&str>| {
@@ -555,13 +571,13 @@ async fn every_trap_of_the_gateway_is_named() {
     let only_common_name = flags(pair("old", named(&[], Some("127.0.0.1"))));
     let old = RealEtcd::start_https(&only_common_name).await;
     let strategy = old.strategy().ca_file(&ca).identity(&with_name.0, &with_name.1);
-    refused(strategy, "a CommonName is not enough").await;
+    assert_fails(strategy, "a CommonName is not enough").await;
 
     let mut for_servers = named(&["127.0.0.1"], None);
     for_servers.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     let one_way = RealEtcd::start_https(&flags(pair("one-way", for_servers))).await;
     let strategy = one_way.strategy().ca_file(&ca).identity(&with_name.0, &with_name.1);
-    refused(strategy, "which must also be valid for client authentication").await;
+    assert_fails(strategy, "which must also be valid for client authentication").await;
 
     // With authentication enabled, a client certificate with a CommonName is rejected, and one without does
     // not identify a user.
@@ -572,8 +588,9 @@ async fn every_trap_of_the_gateway_is_named() {
     let password = file("password", "secret-1");
     let strategy =
         |(certificate, key): &(String, String)| etcd.strategy().ca_file(&ca).identity(certificate, key);
-    refused(strategy(&with_name).user("media", &password), "a client certificate with a CommonName").await;
-    refused(strategy(&without_name), "give user and password-file").await;
+    assert_fails(strategy(&with_name).user("media", &password), "a client certificate with a CommonName")
+        .await;
+    assert_fails(strategy(&without_name), "give user and password-file").await;
     let user = strategy(&without_name).user("media", &password);
     assert!(user.find(&member_of("abc")).await.unwrap().is_empty());
 }

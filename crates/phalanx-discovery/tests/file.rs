@@ -10,24 +10,24 @@ use phalanx_discovery::{
 use tempfile::TempDir;
 use tokio::time::timeout;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-struct List {
-    folder: TempDir,
+struct Fixture {
+    directory: TempDir,
     strategy: DynDiscover,
     context: DiscoverContext,
 }
 
-impl List {
+impl Fixture {
     fn new() -> Self {
-        let folder = TempDir::new().unwrap();
-        let text = format!("phalanx://{}/peers;discover=file", folder.path().display());
+        let directory = TempDir::new().unwrap();
+        let text = format!("phalanx://{}/peers;discover=file", directory.path().display());
         let strategy = text.parse::<StrategyAddress>().unwrap().strategy().unwrap();
-        Self { folder, strategy, context: DiscoverContext::system() }
+        Self { directory, strategy, context: DiscoverContext::system() }
     }
 
     fn path(&self, name: &str) -> std::path::PathBuf {
-        self.folder.path().join(name)
+        self.directory.path().join(name)
     }
 
     fn write(&self, text: impl AsRef<[u8]>) {
@@ -41,89 +41,89 @@ impl List {
     }
 
     async fn changed(&self) {
-        timeout(PATIENCE, self.strategy.changed(&self.context)).await.unwrap();
+        timeout(TIMEOUT, self.strategy.changed(&self.context)).await.unwrap();
     }
 }
 
 #[tokio::test]
-async fn what_stands_in_the_file_is_found() {
-    let list = List::new();
-    list.write("# controls\n10.0.0.1\n10.0.0.2:5, [::1]:6 # two more\n\nlocalhost:9\n");
-    let found = list.find().await.unwrap();
+async fn addresses_in_the_file_are_found() {
+    let fixture = Fixture::new();
+    fixture.write("# controls\n10.0.0.1\n10.0.0.2:5, [::1]:6 # two more\n\nlocalhost:9\n");
+    let found = fixture.find().await.unwrap();
     assert_eq!(found[..3], ["10.0.0.1:7000", "10.0.0.2:5", "[::1]:6"]);
     assert!(found.contains(&"127.0.0.1:9".to_owned()), "{found:?}");
-    list.write("# nobody yet\n");
-    assert_eq!(list.find().await, Ok(vec![]));
+    fixture.write("# nobody yet\n");
+    assert_eq!(fixture.find().await, Ok(vec![]));
 }
 
 #[tokio::test]
-async fn every_way_to_change_it_is_noticed() {
-    let list = List::new();
-    list.write("10.0.0.1:1\n");
-    assert_eq!(list.find().await.unwrap(), ["10.0.0.1:1"]);
+async fn every_kind_of_file_change_is_detected() {
+    let fixture = Fixture::new();
+    fixture.write("10.0.0.1:1\n");
+    assert_eq!(fixture.find().await.unwrap(), ["10.0.0.1:1"]);
     // Replace the file by renaming, as editors do, with one of the same length.
-    fs::write(list.path("peers.new"), "10.0.0.1:2\n").unwrap();
-    fs::rename(list.path("peers.new"), list.path("peers")).unwrap();
-    list.changed().await;
-    assert_eq!(list.find().await.unwrap(), ["10.0.0.1:2"]);
+    fs::write(fixture.path("peers.new"), "10.0.0.1:2\n").unwrap();
+    fs::rename(fixture.path("peers.new"), fixture.path("peers")).unwrap();
+    fixture.changed().await;
+    assert_eq!(fixture.find().await.unwrap(), ["10.0.0.1:2"]);
     // Overwrite the file in place.
-    list.write("10.0.0.1:33\n");
-    list.changed().await;
-    assert_eq!(list.find().await.unwrap(), ["10.0.0.1:33"]);
+    fixture.write("10.0.0.1:33\n");
+    fixture.changed().await;
+    assert_eq!(fixture.find().await.unwrap(), ["10.0.0.1:33"]);
     // Delete the file and create it again.
-    fs::remove_file(list.path("peers")).unwrap();
-    list.changed().await;
-    assert!(list.find().await.unwrap_err().contains("does not exist"));
-    list.write("10.0.0.1:4\n");
-    list.changed().await;
-    assert_eq!(list.find().await.unwrap(), ["10.0.0.1:4"]);
+    fs::remove_file(fixture.path("peers")).unwrap();
+    fixture.changed().await;
+    assert!(fixture.find().await.unwrap_err().contains("does not exist"));
+    fixture.write("10.0.0.1:4\n");
+    fixture.changed().await;
+    assert_eq!(fixture.find().await.unwrap(), ["10.0.0.1:4"]);
     // No further change is reported, even after two more polls.
-    assert!(timeout(Duration::from_millis(2_500), list.strategy.changed(&list.context)).await.is_err());
+    assert!(timeout(Duration::from_millis(2_500), fixture.strategy.changed(&fixture.context)).await.is_err());
 }
 
 #[tokio::test]
-async fn a_change_is_told_once_even_if_nobody_looks() {
-    let list = List::new();
-    list.find().await.unwrap_err();
-    list.write("10.0.0.1:1\n");
-    list.changed().await;
-    assert!(timeout(Duration::from_millis(1_500), list.strategy.changed(&list.context)).await.is_err());
+async fn change_is_reported_once_without_a_lookup() {
+    let fixture = Fixture::new();
+    fixture.find().await.unwrap_err();
+    fixture.write("10.0.0.1:1\n");
+    fixture.changed().await;
+    assert!(timeout(Duration::from_millis(1_500), fixture.strategy.changed(&fixture.context)).await.is_err());
 }
 
 #[tokio::test]
-async fn errors_name_the_file_and_what_is_wrong() {
-    let list = List::new();
-    let refused = async |part: &str| {
-        let error = list.find().await.unwrap_err();
-        let path = list.path("peers").display().to_string();
-        assert!(error.contains(part) && error.contains(&path), "{error}");
+async fn errors_name_the_file_and_the_problem() {
+    let fixture = Fixture::new();
+    let assert_fails = async |expected: &str| {
+        let error = fixture.find().await.unwrap_err();
+        let path = fixture.path("peers").display().to_string();
+        assert!(error.contains(expected) && error.contains(&path), "{error}");
     };
-    refused("create it").await;
-    list.write("\n10.0.0");
-    refused("line 2").await;
-    list.write([0xff, 0xfe, b'a']);
-    refused("line 1").await;
-    list.write(b"# B\xfcro\n10.0.0.1\n10.0.0.2 b\xfcro\n");
-    assert_eq!(list.find().await.unwrap(), ["10.0.0.1:7000", "10.0.0.2:7000"]);
-    list.write("10.0.0.1\n".repeat(7_000));
-    refused("peers").await;
-    list.write("#".repeat(usize::try_from(PeersFile::BYTES_MAX).unwrap()));
-    assert_eq!(list.find().await, Ok(vec![]));
-    list.write("#".repeat(usize::try_from(PeersFile::BYTES_MAX).unwrap() + 1));
-    refused("longer than 65536").await;
-    fs::remove_file(list.path("peers")).unwrap();
-    fs::create_dir(list.path("peers")).unwrap();
-    refused("not a file").await;
+    assert_fails("create it").await;
+    fixture.write("\n10.0.0");
+    assert_fails("line 2").await;
+    fixture.write([0xff, 0xfe, b'a']);
+    assert_fails("line 1").await;
+    fixture.write(b"# B\xfcro\n10.0.0.1\n10.0.0.2 b\xfcro\n");
+    assert_eq!(fixture.find().await.unwrap(), ["10.0.0.1:7000", "10.0.0.2:7000"]);
+    fixture.write("10.0.0.1\n".repeat(7_000));
+    assert_fails("peers").await;
+    fixture.write("#".repeat(usize::try_from(PeersFile::BYTES_MAX).unwrap()));
+    assert_eq!(fixture.find().await, Ok(vec![]));
+    fixture.write("#".repeat(usize::try_from(PeersFile::BYTES_MAX).unwrap() + 1));
+    assert_fails("longer than 65536").await;
+    fs::remove_file(fixture.path("peers")).unwrap();
+    fs::create_dir(fixture.path("peers")).unwrap();
+    assert_fails("not a file").await;
 }
 
 #[tokio::test]
-async fn what_was_read_is_told() {
-    let list = List::new();
-    list.write("10.0.0.1\nbad name");
+async fn addresses_are_recorded_in_the_journal() {
+    let fixture = Fixture::new();
+    fixture.write("10.0.0.1\nbad name");
     let journal = Journal::default();
-    let context = list.context.clone().with_journal(journal.clone());
-    list.write("10.0.0.1, 10.0.0.2:5");
-    list.strategy.find(&context).await.unwrap();
+    let context = fixture.context.clone().with_journal(journal.clone());
+    fixture.write("10.0.0.1, 10.0.0.2:5");
+    fixture.strategy.find(&context).await.unwrap();
     let attempts = journal.attempts();
     assert_eq!(attempts[0].kind, "file");
     assert_eq!(

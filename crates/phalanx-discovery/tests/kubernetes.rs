@@ -84,12 +84,12 @@ async fn fake_with(slices: &[(&str, &[&str])]) -> (FakeKubernetes, Kubernetes) {
     for (name, ips) in slices {
         fake.put("endpointslices", slice(name, ips));
     }
-    let strategy = fake.reach(Kubernetes::service("media").unwrap());
+    let strategy = fake.configure(Kubernetes::service("media").unwrap());
     (fake, strategy)
 }
 
 #[tokio::test]
-async fn the_slices_of_a_service_are_found_together() {
+async fn slices_of_a_service_are_merged() {
     let (fake, strategy) = fake_with(&[
         ("media-v4", &["10.0.0.1", "10.0.0.2"]),
         ("media-v4-more", &["10.0.0.2", "10.0.0.3"]),
@@ -109,22 +109,22 @@ async fn the_slices_of_a_service_are_found_together() {
     assert_eq!(attempts[0].outcome.as_ref().unwrap()[0], "media-v4 10.0.0.1:7000 ready");
     assert!(!format!("{attempts:?}").contains("first"), "the journal must not contain the token");
 
-    let of_family = |family| fake.reach(Kubernetes::service("media").unwrap()).family(family);
-    assert_eq!(sockets(&of_family(IpFamily::Ipv6).find(&context()).await.unwrap()), [all[3]]);
-    assert_eq!(sockets(&of_family(IpFamily::Ipv4).find(&context()).await.unwrap()), all[..3]);
-    let elsewhere = fake.reach(Kubernetes::service("media").unwrap()).namespace("test").unwrap();
+    let with_family = |family| fake.configure(Kubernetes::service("media").unwrap()).family(family);
+    assert_eq!(sockets(&with_family(IpFamily::Ipv6).find(&context()).await.unwrap()), [all[3]]);
+    assert_eq!(sockets(&with_family(IpFamily::Ipv4).find(&context()).await.unwrap()), all[..3]);
+    let elsewhere = fake.configure(Kubernetes::service("media").unwrap()).namespace("test").unwrap();
     assert!(elsewhere.find(&context()).await.unwrap().is_empty());
 }
 
 #[tokio::test]
-async fn pods_are_found_by_their_labels_the_ready_ones_first() {
+async fn pods_are_found_by_label_with_ready_ones_first() {
     let fake = FakeKubernetes::start().await;
     fake.put("pods", pod("media-0", "10.0.0.1", false));
     fake.put("pods", pod("media-1", "10.0.0.2", true));
     let mut other = pod("other", "10.0.0.3", true);
     other["metadata"]["labels"]["app"] = json!("other");
     fake.put("pods", other);
-    let pods = || fake.reach(Kubernetes::pods("app=phalanx,tier=control").unwrap());
+    let pods = || fake.configure(Kubernetes::pods("app=phalanx,tier=control").unwrap());
     assert_eq!(sockets(&pods().find(&context()).await.unwrap()), ["10.0.0.2:7100", "10.0.0.1:7100"]);
     let ready = pods().not_ready(NotReady::Exclude).port(9).find(&context()).await.unwrap();
     assert_eq!(sockets(&ready), ["10.0.0.2:9"]);
@@ -133,7 +133,7 @@ async fn pods_are_found_by_their_labels_the_ready_ones_first() {
 }
 
 #[tokio::test]
-async fn a_text_makes_the_same_strategy() {
+async fn strategy_address_configures_the_strategy() {
     let (fake, _) = fake_with(&[("media-a", &["10.0.0.1"])]).await;
     fake.put("pods", pod("media-0", "10.0.0.7", true));
     let (ca, token) = (fake.ca_file(), fake.token_file());
@@ -143,18 +143,18 @@ async fn a_text_makes_the_same_strategy() {
         ca.display(),
         token.display()
     );
-    for (place, socket) in [
+    for (address, socket) in [
         (format!("phalanx://media.prod:7300;{rest}"), "10.0.0.1:7300"),
         (format!("phalanx://;{rest};namespace=prod;selector=app=phalanx"), "10.0.0.7:7100"),
     ] {
-        let strategy = place.parse::<StrategyAddress>().unwrap().strategy().unwrap();
+        let strategy = address.parse::<StrategyAddress>().unwrap().strategy().unwrap();
         assert_eq!(sockets(&strategy.find(&context()).await.unwrap()), [socket]);
         assert_eq!(strategy.refresh(), Refresh::Every(Duration::from_secs(9)));
     }
 }
 
 #[tokio::test]
-async fn pages_are_put_together_and_begun_anew_where_one_is_gone() {
+async fn pages_are_merged_and_restarted_after_an_expired_token() {
     let (fake, strategy) = fake_with(&[]).await;
     let ip = |number: u32| std::net::Ipv4Addr::from(0x0a00_0000 + number).to_string();
     for number in 0..120 {
@@ -191,7 +191,7 @@ fn first_page() -> String {
 }
 
 #[tokio::test]
-async fn a_list_without_end_and_a_page_too_long_are_bounded() {
+async fn endless_list_and_oversized_page_are_bounded() {
     let (fake, strategy) = fake_with(&[]).await;
     for _ in 0..100 {
         fake.fail(Verb::List, Fault::Body(first_page()));
@@ -207,9 +207,9 @@ async fn a_list_without_end_and_a_page_too_long_are_bounded() {
 }
 
 #[tokio::test]
-async fn every_refusal_says_what_to_do() {
+async fn server_errors_are_descriptive() {
     let (fake, strategy) = fake_with(&[]).await;
-    for (fault, parts) in [
+    for (fault, fragments) in [
         (
             Fault::Status(403, None),
             vec!["not permitted to list endpointslices in namespace prod", "discovery.k8s.io", "watch"],
@@ -232,8 +232,8 @@ async fn every_refusal_says_what_to_do() {
         }
         let journal = Journal::default();
         let error = strategy.find(&context().with_journal(journal.clone())).await.unwrap_err().to_string();
-        for part in parts {
-            assert!(error.contains(part), "{text}: {error}");
+        for fragment in fragments {
+            assert!(error.contains(fragment), "{text}: {error}");
         }
         assert!(journal.attempts()[0].outcome.is_err());
         assert!(!error.contains("first"), "the error must not contain the token: {error}");
@@ -243,7 +243,7 @@ async fn every_refusal_says_what_to_do() {
 }
 
 #[tokio::test]
-async fn the_token_is_read_anew_at_each_request() {
+async fn token_is_read_at_each_request() {
     let (fake, strategy) = fake_with(&[("media-a", &["10.0.0.1"])]).await;
     assert_eq!(strategy.find(&context()).await.unwrap().len(), 1);
     fake.write_token("second");
@@ -266,24 +266,25 @@ async fn the_token_is_read_anew_at_each_request() {
 }
 
 #[tokio::test]
-async fn a_server_that_the_ca_does_not_vouch_for_gets_no_token() {
+async fn untrusted_server_does_not_receive_the_token() {
     let (fake, strategy) = fake_with(&[("media-a", &["10.0.0.1"])]).await;
     let good = std::fs::read(fake.ca_file()).unwrap();
     std::fs::write(fake.ca_file(), Authority::new().pem()).unwrap();
     let error = strategy.find(&context()).await.unwrap_err().to_string();
     assert!(error.contains("cannot be verified with ca-file"), "{error}");
-    for wrong in ["", "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"] {
-        std::fs::write(fake.ca_file(), wrong).unwrap();
+    for invalid in ["", "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"] {
+        std::fs::write(fake.ca_file(), invalid).unwrap();
         let error = strategy.find(&context()).await.unwrap_err().to_string();
         assert!(error.contains("cannot read"), "{error}");
     }
     std::fs::write(fake.ca_file(), &good).unwrap();
     // The server's certificate covers only its IP address.
-    let named = fake.reach(Kubernetes::service("media").unwrap());
+    let named = fake.configure(Kubernetes::service("media").unwrap());
     let named = named.server(&format!("https://fake.example:{}", fake.port)).unwrap();
     let error = named.find(&context()).await.unwrap_err().to_string();
     assert!(error.contains("certificate"), "{error}");
-    let unknown = fake.reach(Kubernetes::service("media").unwrap()).server("https://nobody.example").unwrap();
+    let unknown =
+        fake.configure(Kubernetes::service("media").unwrap()).server("https://nobody.example").unwrap();
     let error = unknown.find(&context()).await.unwrap_err().to_string();
     assert!(error.contains("nobody.example has no IP address"), "{error}");
     assert!(fake.requests(Verb::List).is_empty(), "no request was sent");
@@ -292,7 +293,7 @@ async fn a_server_that_the_ca_does_not_vouch_for_gets_no_token() {
 }
 
 #[tokio::test]
-async fn a_watch_wakes_for_what_changes_the_candidates_and_for_nothing_else() {
+async fn watch_wakes_only_when_candidates_change() {
     let (fake, strategy) = fake_with(&[("media-a", &["10.0.0.1"])]).await;
     let context = context();
     assert_eq!(strategy.find(&context).await.unwrap().len(), 1);
@@ -321,7 +322,7 @@ async fn a_watch_wakes_for_what_changes_the_candidates_and_for_nothing_else() {
     assert_eq!(fake.requests(Verb::Watch).len(), 1);
 
     // A change between a lookup and the next watch, including the first watch, is not missed.
-    let fresh = fake.reach(Kubernetes::service("media").unwrap());
+    let fresh = fake.configure(Kubernetes::service("media").unwrap());
     assert_eq!(fresh.find(&context).await.unwrap().len(), 2);
     fake.delete("endpointslices", "media-a");
     timeout(Duration::from_secs(5), fresh.changed(&context))
@@ -342,9 +343,9 @@ async fn a_watch_wakes_for_what_changes_the_candidates_and_for_nothing_else() {
 }
 
 /// Polls until `condition` is true, and panics after 20 s.
-async fn until(what: &str, is_so: impl AsyncFn() -> bool) {
+async fn until(what: &str, condition: impl AsyncFn() -> bool) {
     let waiting = async {
-        while !is_so().await {
+        while !condition().await {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
@@ -355,7 +356,7 @@ async fn until(what: &str, is_so: impl AsyncFn() -> bool) {
 
 /// Follows a node's usual cycle: look up, wait a while for a change, and look up again.
 #[tokio::test]
-async fn one_list_and_one_watch_live_across_all_look_ups() {
+async fn lookups_share_one_list_and_one_watch() {
     let (fake, strategy) = fake_with(&[("media-a", &["10.0.0.1"])]).await;
     let journal = Journal::default();
     let context = context().with_journal(journal.clone());
@@ -369,8 +370,9 @@ async fn one_list_and_one_watch_live_across_all_look_ups() {
         assert_eq!(sockets(&found), ["10.0.0.1:7000"]);
         assert!(timeout(Duration::from_millis(300), changed).await.is_err());
     }
-    let asked = || (fake.requests(Verb::List).len(), fake.requests(Verb::Watch).len(), fake.state().sessions);
-    assert_eq!(asked(), (1, 1, 2));
+    let request_counts =
+        || (fake.requests(Verb::List).len(), fake.requests(Verb::Watch).len(), fake.state().sessions);
+    assert_eq!(request_counts(), (1, 1, 2));
     let last = journal.attempts().pop().unwrap();
     assert!(last.name.ends_with("media (watched)"), "{last:?}");
     assert_eq!(last.outcome.unwrap(), ["media-a 10.0.0.1:7000 ready"]);
@@ -378,24 +380,24 @@ async fn one_list_and_one_watch_live_across_all_look_ups() {
     fake.put("endpointslices", slice("media-b", &["10.0.0.2"]));
     until("the watch reports the new slice", async || strategy.find(&context).await.unwrap().len() == 2)
         .await;
-    assert_eq!(asked(), (1, 1, 2));
+    assert_eq!(request_counts(), (1, 1, 2));
     fake.cut_watches();
-    let is_asked = async || {
+    let has_listed_again = async || {
         strategy.find(&context).await.unwrap();
         fake.requests(Verb::List).len() == 2
     };
-    until("a lookup without a watch queries the server", is_asked).await;
+    until("a lookup without a watch queries the server", has_listed_again).await;
 }
 
 /// Starts a watch, applies `inject`, cuts the connection, and checks that a later change is still reported.
-async fn survives(what: &str, harm: impl Fn(&FakeKubernetes)) -> FakeKubernetes {
+async fn survives(what: &str, inject: impl Fn(&FakeKubernetes)) -> FakeKubernetes {
     let (fake, strategy) = fake_with(&[("media-a", &["10.0.0.1"])]).await;
     let context = context();
     strategy.find(&context).await.unwrap();
     let (fake, ()) = tokio::join!(
         async {
             fake.wait_for(Verb::Watch, 1).await;
-            harm(&fake);
+            inject(&fake);
             fake.cut_watches();
             fake.wait_for(Verb::Watch, 2).await;
             // The change may occur while no watch is active.
@@ -412,7 +414,7 @@ async fn survives(what: &str, harm: impl Fn(&FakeKubernetes)) -> FakeKubernetes 
 }
 
 #[tokio::test]
-async fn a_watch_that_is_cut_goes_on_where_it_was() {
+async fn disconnected_watch_resumes_without_listing() {
     let fake = survives("a disconnect", |fake| fake.bookmark()).await;
     assert_eq!(fake.requests(Verb::List).len(), 1, "only the first lookup lists");
     let versions: Vec<_> =
@@ -421,7 +423,7 @@ async fn a_watch_that_is_cut_goes_on_where_it_was() {
 }
 
 #[tokio::test]
-async fn a_version_that_was_forgotten_is_listed_anew() {
+async fn expired_version_triggers_a_new_list() {
     for as_event in [true, false] {
         let fake = survives("an expired version", |fake| {
             let mut state = fake.state();
@@ -435,7 +437,7 @@ async fn a_version_that_was_forgotten_is_listed_anew() {
 }
 
 #[tokio::test]
-async fn whatever_a_server_does_a_watch_survives_it() {
+async fn watch_survives_every_server_fault() {
     let faults = [
         Fault::Status(401, None),
         Fault::Status(403, None),
@@ -462,7 +464,7 @@ async fn whatever_a_server_does_a_watch_survives_it() {
 }
 
 #[tokio::test]
-async fn a_server_that_ends_every_watch_at_once_is_not_asked_without_pause() {
+async fn watch_restarts_back_off() {
     let (fake, strategy) = fake_with(&[]).await;
     for _ in 0..1_000 {
         fake.fail(Verb::Watch, Fault::Body(String::new()));
@@ -474,7 +476,7 @@ async fn a_server_that_ends_every_watch_at_once_is_not_asked_without_pause() {
 }
 
 #[tokio::test]
-async fn a_server_that_asks_for_time_gets_it() {
+async fn retry_after_is_honored() {
     let (fake, strategy) = fake_with(&[]).await;
     fake.fail(Verb::List, Fault::Status(429, Some(4)));
     let woken = timeout(Duration::from_secs(3), strategy.changed(&context())).await;
@@ -489,11 +491,11 @@ async fn a_server_that_asks_for_time_gets_it() {
 /// environment, and once without any Kubernetes configuration.
 #[tokio::test]
 async fn the_environment_of_a_pod_names_the_server() {
-    const FOLDER: &str = "PHALANX_TEST_FOLDER";
-    if let Ok(folder) = std::env::var(FOLDER) {
-        let folder = std::path::Path::new(&folder);
+    const DIRECTORY: &str = "PHALANX_TEST_FOLDER";
+    if let Ok(directory) = std::env::var(DIRECTORY) {
+        let directory = std::path::Path::new(&directory);
         let strategy = Kubernetes::service("media").unwrap().namespace("prod").unwrap();
-        let strategy = strategy.ca_file(folder.join("ca.crt")).token_file(folder.join("token"));
+        let strategy = strategy.ca_file(directory.join("ca.crt")).token_file(directory.join("token"));
         match strategy.find(&context()).await {
             Ok(found) => println!("found {:?}", sockets(&found)),
             Err(error) => println!("{error}"),
@@ -504,7 +506,7 @@ async fn the_environment_of_a_pod_names_the_server() {
     let run = |host: Option<&str>| {
         let mut command = std::process::Command::new(std::env::current_exe().unwrap());
         command.args(["--exact", "the_environment_of_a_pod_names_the_server", "--nocapture"]);
-        command.env(FOLDER, fake.ca_file().parent().unwrap());
+        command.env(DIRECTORY, fake.ca_file().parent().unwrap());
         command.env_remove("KUBECONFIG").env("HOME", fake.ca_file().parent().unwrap());
         command.env_remove("KUBERNETES_SERVICE_HOST").env("KUBERNETES_SERVICE_PORT", fake.port.to_string());
         command.envs(host.map(|host| ("KUBERNETES_SERVICE_HOST", host)));

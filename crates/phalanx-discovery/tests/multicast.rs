@@ -10,14 +10,14 @@ use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
-use beacons::{Cluster, OURS, PATIENCE, announcement, strategy};
+use beacons::{Cluster, OURS, TIMEOUT, announcement, strategy};
 use phalanx_discovery::{Discover, DiscoverContext, DynDiscover, Journal};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
 /// The delay between polls for an expected result.
-const LOOK_PAUSE: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Returns a strategy address that no other test uses, because its port was just free.
 fn group() -> String {
@@ -43,9 +43,9 @@ impl Node {
     fn announce(strategy: DynDiscover, context: &DiscoverContext, name: &str, addresses: &str) -> Self {
         let withdraw = Arc::new(Notify::new());
         let (task, withdrawn) = (strategy.clone(), withdraw.clone());
-        let (context, who) = (context.clone(), announcement(name, addresses));
+        let (context, announced) = (context.clone(), announcement(name, addresses));
         let announcing = tokio::spawn(async move {
-            task.announce(&context, &who, Box::pin(withdrawn.notified())).await.unwrap();
+            task.announce(&context, &announced, Box::pin(withdrawn.notified())).await.unwrap();
         });
         Self { strategy, withdraw, announcing }
     }
@@ -67,14 +67,14 @@ async fn sockets(strategy: &DynDiscover, context: &DiscoverContext) -> Vec<Strin
 
 /// Repeats the lookup until it returns exactly `expected`.
 async fn until(strategy: &DynDiscover, context: &DiscoverContext, expected: &[&str]) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let found = sockets(strategy, context).await;
         if found == expected {
             return;
         }
         assert!(Instant::now() < deadline, "found {found:?}, expected {expected:?}");
-        tokio::time::sleep(LOOK_PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -94,7 +94,7 @@ async fn nodes_find_each_other() {
 }
 
 #[tokio::test]
-async fn the_first_look_up_asks_and_is_answered() {
+async fn first_lookup_sends_a_query_and_gets_a_response() {
     // The second beacon comes after nine seconds at the earliest, so only a response to a query can arrive in
     // time.
     let (text, context) = (format!("{};interval=60s", group()), OURS.context(false));
@@ -111,57 +111,58 @@ async fn the_first_look_up_asks_and_is_answered() {
 }
 
 #[tokio::test]
-async fn a_change_is_told_once() {
+async fn change_is_reported_once() {
     let (text, context) = (group(), OURS.context(false));
     let listener = strategy(&text);
     let changed = |within| timeout(within, listener.changed(&context));
     assert_eq!(sockets(&listener, &context).await, [""; 0]);
     let node = Node::new(&text, &context, "c1", "10.0.0.1:1");
-    changed(PATIENCE).await.unwrap();
+    changed(TIMEOUT).await.unwrap();
     assert_eq!(sockets(&listener, &context).await, ["10.0.0.1:1"]);
     // Repeated beacons are not a change.
     assert!(changed(Duration::from_secs(2)).await.is_err());
     let strategy = node.withdraw().await;
     let _node = Node::announce(strategy, &context, "c1", "10.0.0.1:2");
-    changed(PATIENCE).await.unwrap();
+    changed(TIMEOUT).await.unwrap();
     until(&listener, &context, &["10.0.0.1:2"]).await;
 }
 
 #[tokio::test]
-async fn strangers_and_forgers_are_counted_and_not_found() {
+async fn foreign_and_forged_beacons_are_counted_and_ignored() {
     let (text, context) = (group(), OURS.context(false));
-    let _stranger = Node::new(&text, &Cluster { id: "theirs", seed: 2 }.context(false), "s1", "10.0.0.8:1");
+    let _other_cluster =
+        Node::new(&text, &Cluster { id: "theirs", seed: 2 }.context(false), "s1", "10.0.0.8:1");
     let _forger = Node::new(&text, &Cluster { seed: 3, ..OURS }.context(false), "f1", "10.0.0.9:1");
     let _node = Node::new(&text, &context, "c1", "10.0.0.1:1");
     let listener = strategy(&text);
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let journal = Journal::default();
         let found = sockets(&listener, &context.clone().with_journal(journal.clone())).await;
         assert!(found.is_empty() || found == ["10.0.0.1:1"], "{found:?}");
         let seen = format!("{:?}", journal.attempts());
-        let parts = [
+        let fragments = [
             "c1@1 at phalanx://10.0.0.1:1",
             "from other clusters",
             "with an invalid signature",
             "239.255.7.7",
             "on lo",
         ];
-        if parts.iter().all(|part| seen.contains(part)) {
+        if fragments.iter().all(|fragment| seen.contains(fragment)) {
             return;
         }
         assert!(Instant::now() < deadline, "{seen}");
-        tokio::time::sleep(LOOK_PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 #[tokio::test]
-async fn a_storm_of_junk_hides_nobody() {
+async fn junk_flood_does_not_hide_nodes() {
     let (text, context) = (group(), OURS.context(false));
     let listener = strategy(&text);
     assert_eq!(sockets(&listener, &context).await, [""; 0]);
     let port = text.split(':').nth(2).and_then(|rest| rest.split(';').next()).unwrap().parse().unwrap();
-    let storm = tokio::spawn(async move {
+    let flood = tokio::spawn(async move {
         let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::DGRAM, None).unwrap();
         socket.set_multicast_if_v4(&Ipv4Addr::LOCALHOST).unwrap();
         let group = SocketAddr::from(([239, 255, 7, 7], port)).into();
@@ -173,34 +174,34 @@ async fn a_storm_of_junk_hides_nobody() {
     });
     let _node = Node::new(&text, &context, "c1", "10.0.0.1:1");
     until(&listener, &context, &["10.0.0.1:1"]).await;
-    storm.abort();
+    flood.abort();
 }
 
 #[tokio::test]
-async fn who_may_not_or_shall_not_announce_returns_at_once() {
-    let (text, who) = (group(), announcement("w1", "10.0.0.1:1"));
-    let at_once = |strategy: DynDiscover, context: DiscoverContext| async move {
-        let announced = strategy.announce(&context, &who.clone(), Box::pin(pending())).await;
+async fn announce_returns_immediately_for_workers_and_listeners() {
+    let (text, announced_node) = (group(), announcement("w1", "10.0.0.1:1"));
+    let announce = |strategy: DynDiscover, context: DiscoverContext| async move {
+        let announced = strategy.announce(&context, &announced_node.clone(), Box::pin(pending())).await;
         announced.unwrap();
         strategy
     };
-    timeout(PATIENCE, at_once.clone()(strategy(&text), OURS.context(true))).await.unwrap();
+    timeout(TIMEOUT, announce.clone()(strategy(&text), OURS.context(true))).await.unwrap();
     let listener = strategy(&format!("{text};mode=listen"));
-    timeout(PATIENCE, at_once(listener, OURS.context(false))).await.unwrap();
+    timeout(TIMEOUT, announce(listener, OURS.context(false))).await.unwrap();
 }
 
 #[tokio::test]
-async fn who_only_announces_finds_nobody_and_is_found() {
+async fn announce_only_node_is_found_but_finds_nothing() {
     let (text, context) = (group(), OURS.context(false));
-    let speaker = Node::new(&format!("{text};mode=announce"), &context, "c1", "10.0.0.1:1");
+    let announcer = Node::new(&format!("{text};mode=announce"), &context, "c1", "10.0.0.1:1");
     let other = Node::new(&text, &context, "c2", "10.0.0.2:1");
     until(&other.strategy, &context, &["10.0.0.1:1"]).await;
-    assert_eq!(sockets(&speaker.strategy, &context).await, [""; 0]);
-    assert!(timeout(Duration::from_millis(300), speaker.strategy.changed(&context)).await.is_err());
+    assert_eq!(sockets(&announcer.strategy, &context).await, [""; 0]);
+    assert!(timeout(Duration::from_millis(300), announcer.strategy.changed(&context)).await.is_err());
 }
 
 #[tokio::test]
-async fn errors_name_what_to_do() {
+async fn errors_are_actionable() {
     let text = group();
     let error = strategy(&text).find(&DiscoverContext::system()).await.unwrap_err().to_string();
     assert!(error.contains("give the secret"), "{error}");
@@ -216,7 +217,7 @@ async fn errors_name_what_to_do() {
         Ok(found) => assert!(found.is_empty()),
         Err(error) => assert!(error.to_string().contains("[ff12::7]"), "{error}"),
     }
-    let who = announcement("c1", "");
-    let announced = strategy(&text).announce(&OURS.context(false), &who, Box::pin(pending())).await;
+    let no_addresses = announcement("c1", "");
+    let announced = strategy(&text).announce(&OURS.context(false), &no_addresses, Box::pin(pending())).await;
     assert!(announced.unwrap_err().to_string().contains("no address"));
 }

@@ -10,7 +10,7 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::Duration;
 
-use beacons::{Cluster, OURS, PATIENCE, announcement, strategy};
+use beacons::{Cluster, OURS, TIMEOUT, announcement, strategy};
 use phalanx_discovery::{Announcement, Discover, DiscoverContext, DynDiscover, Journal};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
@@ -24,7 +24,7 @@ const LINES_MAX: usize = 64;
 const PEER: &str = "PHALANX_TEST_PEER";
 
 /// How often a peer repeats its lookup.
-const LOOK_PAUSE: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs `ip` with these arguments, and panics if it fails.
 fn ip(arguments: &str) {
@@ -84,8 +84,8 @@ impl Drop for Network {
 /// A node in a child process, which prints what it finds. It is killed on drop.
 struct Peer {
     process: Child,
-    orders: ChildStdin,
-    said: Receiver<String>,
+    commands: ChildStdin,
+    lines: Receiver<String>,
 }
 
 impl Peer {
@@ -101,26 +101,28 @@ impl Peer {
             .spawn()
             .unwrap();
         let output = BufReader::new(process.stdout.take().unwrap());
-        let (tell, said) = sync_channel(LINES_MAX);
-        std::thread::spawn(move || output.lines().map_while(Result::ok).try_for_each(|line| tell.send(line)));
-        let orders = process.stdin.take().unwrap();
-        Self { process, orders, said }
+        let (sender, lines) = sync_channel(LINES_MAX);
+        std::thread::spawn(move || {
+            output.lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
+        });
+        let commands = process.stdin.take().unwrap();
+        Self { process, commands, lines }
     }
 
     /// Makes the peer announce `node`, replacing its previous announcement. An empty name only withdraws the
     /// previous one.
     fn announce(&mut self, node: &str, addresses: &str) {
-        writeln!(self.orders, "{node} {addresses}").unwrap();
+        writeln!(self.commands, "{node} {addresses}").unwrap();
     }
 
     /// Waits until the peer prints a line that satisfies `matches`.
-    fn until(&self, what: &str, fits: impl Fn(&str) -> bool) {
-        let deadline = Instant::now() + PATIENCE;
+    fn until(&self, what: &str, matches: impl Fn(&str) -> bool) {
+        let deadline = Instant::now() + TIMEOUT;
         let mut last = String::new();
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
-            last = match self.said.recv_timeout(left) {
-                Ok(line) if fits(&line) => return,
+            last = match self.lines.recv_timeout(left) {
+                Ok(line) if matches(&line) => return,
                 Ok(line) => line,
                 Err(error) => panic!("{error} while waiting for {what}; the last line was {last:?}"),
             };
@@ -143,7 +145,7 @@ impl Drop for Peer {
 fn announce(
     strategy: &DynDiscover,
     context: &DiscoverContext,
-    who: Announcement,
+    announcement: Announcement,
 ) -> (oneshot::Sender<()>, JoinHandle<()>) {
     let (withdraw, mut withdrawn) = oneshot::channel::<()>();
     let (strategy, context) = (strategy.clone(), context.clone());
@@ -151,12 +153,12 @@ fn announce(
         // Retry, because an IPv6 interface is unusable until duplicate address detection finishes.
         loop {
             let until_withdrawn = Box::pin(async { drop((&mut withdrawn).await) });
-            if strategy.announce(&context, &who, until_withdrawn).await.is_ok() {
+            if strategy.announce(&context, &announcement, until_withdrawn).await.is_ok() {
                 break;
             }
-            tokio::time::sleep(LOOK_PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        println!("announced {}", who.boot.node);
+        println!("announced {}", announcement.boot.node);
     });
     (withdraw, task)
 }
@@ -165,16 +167,16 @@ fn announce(
 /// input, prints what it finds, and exits when its input ends.
 #[tokio::test]
 async fn be_a_peer() {
-    let Ok(part) = std::env::var(PEER) else { return };
-    let [text, seed, role] = part.split(' ').collect::<Vec<_>>()[..] else { panic!("{part}") };
+    let Ok(settings) = std::env::var(PEER) else { return };
+    let [text, seed, role] = settings.split(' ').collect::<Vec<_>>()[..] else { panic!("{settings}") };
     let context = Cluster { seed: seed.parse().unwrap(), ..OURS }.context(role == "worker");
     let strategy = strategy(text);
-    let (order, mut orders) = mpsc::channel::<String>(8);
+    let (command, mut commands) = mpsc::channel::<String>(8);
     std::thread::spawn(move || {
-        std::io::stdin().lines().map_while(Result::ok).try_for_each(|line| order.blocking_send(line))
+        std::io::stdin().lines().map_while(Result::ok).try_for_each(|line| command.blocking_send(line))
     });
     let mut announcing: Option<(oneshot::Sender<()>, JoinHandle<()>)> = None;
-    let mut told = Default::default();
+    let mut printed = Default::default();
     println!();
     loop {
         let journal = Journal::default();
@@ -187,17 +189,17 @@ async fn be_a_peer() {
         let seen: String =
             format!("{:?}", journal.attempts()).chars().filter(|c| !c.is_ascii_digit()).collect();
         let now = (format!("found {found}"), format!("seen {seen}"));
-        if told != now {
+        if printed != now {
             println!("{}\n{}", now.0, now.1);
-            told = now;
+            printed = now;
         }
-        let order = tokio::select! {
+        let command = tokio::select! {
             biased;
-            order = orders.recv() => order.expect("standard input is open (the peer exits when it closes)"),
+            command = commands.recv() => command.expect("standard input is open (the peer exits when it closes)"),
             () = strategy.changed(&context) => continue,
-            () = tokio::time::sleep(LOOK_PAUSE) => continue,
+            () = tokio::time::sleep(POLL_INTERVAL) => continue,
         };
-        let (node, addresses) = order.split_once(' ').unwrap();
+        let (node, addresses) = command.split_once(' ').unwrap();
         if let Some((withdraw, task)) = announcing.take() {
             drop(withdraw);
             task.await.unwrap();
@@ -245,28 +247,28 @@ fn hosts_find_each_other_over_ipv6() {
 }
 
 #[test]
-fn hosts_find_each_other_over_what_there_is() {
+fn hosts_find_each_other_with_default_options() {
     three_hosts_find_each_other("c", DEFAULT, "");
 }
 
 #[test]
-fn nodes_of_one_host_hear_each_other_and_other_hosts() {
+fn nodes_are_found_on_the_same_host_and_on_other_hosts() {
     let network = Network::new("d", 2);
     let mut first = Peer::start(&network.host(0), V6, OURS, "control");
     let mut second = Peer::start(&network.host(0), V6, OURS, "control");
-    let mut deaf = Peer::start(&network.host(0), &format!("{V6};loop=off"), OURS, "control");
-    let far = Peer::start(&network.host(1), V6, OURS, "worker");
+    let mut no_loop = Peer::start(&network.host(0), &format!("{V6};loop=off"), OURS, "control");
+    let remote = Peer::start(&network.host(1), V6, OURS, "worker");
     first.announce("c1", "10.99.0.1:7000");
     second.announce("c2", "10.99.0.1:7001");
-    deaf.announce("c3", "10.99.0.1:7002");
-    far.until_found("10.99.0.1:7000 10.99.0.1:7001 10.99.0.1:7002");
+    no_loop.announce("c3", "10.99.0.1:7002");
+    remote.until_found("10.99.0.1:7000 10.99.0.1:7001 10.99.0.1:7002");
     // With `loop=off`, a node is found only from other hosts.
     first.until_found("10.99.0.1:7001");
     second.until_found("10.99.0.1:7000");
 }
 
 #[test]
-fn only_who_has_the_secret_is_found() {
+fn only_nodes_with_the_secret_are_found() {
     let network = Network::new("e", 3);
     let mut ours = Peer::start(&network.host(0), V4, OURS, "control");
     let mut forger = Peer::start(&network.host(1), V4, Cluster { seed: 9, ..OURS }, "control");
@@ -282,7 +284,7 @@ fn only_who_has_the_secret_is_found() {
 }
 
 #[test]
-fn a_link_local_address_is_found_with_its_interface() {
+fn link_local_address_gets_a_scope_id() {
     let network = Network::new("f", 2);
     let mut first = Peer::start(&network.host(0), V6, OURS, "control");
     let second = Peer::start(&network.host(1), V6, OURS, "worker");
@@ -291,7 +293,7 @@ fn a_link_local_address_is_found_with_its_interface() {
 }
 
 #[test]
-fn an_interface_that_comes_up_late_is_used() {
+fn interface_that_comes_up_late_is_used() {
     let network = Network::new("g", 2);
     ip(&format!("-n {} link set eth0 down", network.host(1)));
     let mut first = Peer::start(&network.host(0), DEFAULT, OURS, "control");

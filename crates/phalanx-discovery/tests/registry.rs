@@ -12,7 +12,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use beacons::{Cluster, OURS, PATIENCE, announcement, strategy};
+use beacons::{Cluster, OURS, TIMEOUT, announcement, strategy};
 use phalanx_base::Generation;
 use phalanx_discovery::{Discover, DiscoverContext, DynDiscover, Journal, Registry};
 use tempfile::TempDir;
@@ -21,7 +21,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
 /// The delay between polls for an expected result.
-const LOOK_PAUSE: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The environment variable that makes this binary run as a node. It holds the strategy address and the
 /// node's name, generation and address.
@@ -30,11 +30,16 @@ const PEER: &str = "PHALANX_TEST_PEER";
 /// The entry point of a peer process, not a test. It announces a node until it is killed.
 #[tokio::test]
 async fn be_a_peer() {
-    let Ok(part) = std::env::var(PEER) else { return };
-    let [text, node, generation, address] = part.split(' ').collect::<Vec<_>>()[..] else { panic!("{part}") };
-    let mut who = announcement(node, address);
-    who.boot.generation = Generation::from_u64(generation.parse().unwrap());
-    strategy(text).announce(&OURS.context(false), &who, Box::pin(std::future::pending())).await.unwrap();
+    let Ok(settings) = std::env::var(PEER) else { return };
+    let [text, node, generation, address] = settings.split(' ').collect::<Vec<_>>()[..] else {
+        panic!("{settings}")
+    };
+    let mut announced = announcement(node, address);
+    announced.boot.generation = Generation::from_u64(generation.parse().unwrap());
+    strategy(text)
+        .announce(&OURS.context(false), &announced, Box::pin(std::future::pending()))
+        .await
+        .unwrap();
 }
 
 /// A node in a child process, which is killed on drop.
@@ -68,12 +73,12 @@ impl Drop for Peer {
     }
 }
 
-fn folder() -> TempDir {
+fn directory() -> TempDir {
     TempDir::new().unwrap()
 }
 
-fn text(folder: &TempDir) -> String {
-    format!("phalanx://{};discover=registry", folder.path().display())
+fn text(directory: &TempDir) -> String {
+    format!("phalanx://{};discover=registry", directory.path().display())
 }
 
 async fn sockets(strategy: &impl Discover, context: &DiscoverContext) -> Vec<String> {
@@ -83,68 +88,68 @@ async fn sockets(strategy: &impl Discover, context: &DiscoverContext) -> Vec<Str
 
 /// Repeats the lookup until it returns exactly `expected`.
 async fn until(strategy: &impl Discover, expected: &[&str]) {
-    let (deadline, context) = (Instant::now() + PATIENCE, OURS.context(true));
+    let (deadline, context) = (Instant::now() + TIMEOUT, OURS.context(true));
     loop {
         let found = sockets(strategy, &context).await;
         if found == expected {
             return;
         }
         assert!(Instant::now() < deadline, "found {found:?}, expected {expected:?}");
-        tokio::time::sleep(LOOK_PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-fn names(folder: &Path) -> Vec<String> {
-    fs::read_dir(folder).unwrap().map(|file| file.unwrap().file_name().into_string().unwrap()).collect()
+fn names(directory: &Path) -> Vec<String> {
+    fs::read_dir(directory).unwrap().map(|file| file.unwrap().file_name().into_string().unwrap()).collect()
 }
 
 /// Announces a node from this process until the returned `Notify` is signaled.
 fn announce(strategy: &DynDiscover, node: &str, address: &str) -> (Arc<Notify>, JoinHandle<()>) {
     let withdraw = Arc::new(Notify::new());
-    let (strategy, withdrawn, who) = (strategy.clone(), withdraw.clone(), announcement(node, address));
+    let (strategy, withdrawn, announced) = (strategy.clone(), withdraw.clone(), announcement(node, address));
     let task = tokio::spawn(async move {
         let context = OURS.context(false);
-        strategy.announce(&context, &who, Box::pin(withdrawn.notified())).await.unwrap();
+        strategy.announce(&context, &announced, Box::pin(withdrawn.notified())).await.unwrap();
     });
     (withdraw, task)
 }
 
 #[tokio::test]
-async fn a_node_is_found_until_its_process_is_killed() {
-    let folder = folder();
-    let (text, registry) = (text(&folder), Registry::at(folder.path()));
+async fn node_is_found_until_its_process_is_killed() {
+    let directory = directory();
+    let (text, registry) = (text(&directory), Registry::at(directory.path()));
     let first = Peer::start(&text, "c1", 1, "10.0.0.1:1");
     let _second = Peer::start(&text, "c2", 1, "10.0.0.2:1");
     until(&registry, &["10.0.0.1:1", "10.0.0.2:1"]).await;
     first.kill();
     // The killed node is gone at the very next lookup.
     assert_eq!(sockets(&registry, &OURS.context(true)).await, ["10.0.0.2:1"]);
-    assert_eq!(names(folder.path()).len(), 1);
+    assert_eq!(names(directory.path()).len(), 1);
 }
 
 #[tokio::test]
-async fn two_who_look_do_not_take_each_other_for_the_node() {
-    let folder = folder();
-    let node = Peer::start(&text(&folder), "c1", 1, "10.0.0.1:1");
-    let registry = Registry::at(folder.path());
+async fn concurrent_reader_is_not_mistaken_for_the_node() {
+    let directory = directory();
+    let node = Peer::start(&text(&directory), "c1", 1, "10.0.0.1:1");
+    let registry = Registry::at(directory.path());
     until(&registry, &["10.0.0.1:1"]).await;
-    let entry = folder.path().join(&names(folder.path())[0]);
+    let entry = directory.path().join(&names(directory.path())[0]);
     node.kill();
     // Hold a shared lock, as a concurrent reader would.
-    let looking = fs::File::open(entry).unwrap();
-    looking.lock_shared().unwrap();
+    let reader = fs::File::open(entry).unwrap();
+    reader.lock_shared().unwrap();
     assert_eq!(sockets(&registry, &OURS.context(true)).await, [""; 0]);
 }
 
 #[tokio::test]
-async fn a_withdrawn_node_leaves_nothing() {
-    let folder = folder();
-    let registry = strategy(&text(&folder));
+async fn withdrawn_node_leaves_no_file() {
+    let directory = directory();
+    let registry = strategy(&text(&directory));
     let (withdraw, task) = announce(&registry, "c1", "10.0.0.1:1");
     until(&registry, &["10.0.0.1:1"]).await;
     withdraw.notify_one();
     task.await.unwrap();
-    assert_eq!(names(folder.path()), [""; 0]);
+    assert_eq!(names(directory.path()), [""; 0]);
     // An aborted task cannot remove its file, but the entry is unlocked and therefore stale.
     let (_, task) = announce(&registry, "c1", "10.0.0.1:2");
     until(&registry, &["10.0.0.1:2"]).await;
@@ -154,12 +159,12 @@ async fn a_withdrawn_node_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn a_node_that_is_killed_and_started_again_is_found_while_others_clean_up() {
-    let folder = folder();
-    let text = text(&folder);
+async fn restarted_node_is_found_during_concurrent_cleanup() {
+    let directory = directory();
+    let text = text(&directory);
     let cleaners: Vec<_> = (0..3)
         .map(|_| {
-            let registry = Registry::at(folder.path());
+            let registry = Registry::at(directory.path());
             tokio::spawn(async move {
                 let context = OURS.context(true);
                 loop {
@@ -169,7 +174,7 @@ async fn a_node_that_is_killed_and_started_again_is_found_while_others_clean_up(
             })
         })
         .collect();
-    let registry = Registry::at(folder.path());
+    let registry = Registry::at(directory.path());
     let mut former = None;
     for generation in 1..=12 {
         let address = format!("10.0.0.1:{generation}");
@@ -184,16 +189,16 @@ async fn a_node_that_is_killed_and_started_again_is_found_while_others_clean_up(
             until(&registry, &[]).await;
         }
     }
-    assert_eq!(names(folder.path()), [""; 0]);
+    assert_eq!(names(directory.path()), [""; 0]);
     cleaners.iter().for_each(JoinHandle::abort);
 }
 
 #[tokio::test]
-async fn many_come_and_go_at_once() {
+async fn concurrent_joins_and_leaves_converge() {
     const NODES: usize = 24;
-    let folder = folder();
-    let registry = strategy(&text(&folder));
-    let looking = {
+    let directory = directory();
+    let registry = strategy(&text(&directory));
+    let reader = {
         let registry = registry.clone();
         tokio::spawn(async move {
             loop {
@@ -233,14 +238,14 @@ async fn many_come_and_go_at_once() {
     let expected: Vec<_> = stay.iter().map(|(address, ..)| address.as_str()).collect();
     assert_eq!(expected.len(), NODES / 3);
     until(&registry, &expected).await;
-    looking.abort();
+    reader.abort();
 }
 
 #[tokio::test]
-async fn strangers_are_told_apart_where_a_cluster_is_known() {
-    let folder = folder();
-    let _ours = Peer::start(&text(&folder), "c1", 1, "10.0.0.1:1");
-    let registry = Registry::at(folder.path());
+async fn other_clusters_are_filtered_out_if_the_context_has_a_cluster() {
+    let directory = directory();
+    let _ours = Peer::start(&text(&directory), "c1", 1, "10.0.0.1:1");
+    let registry = Registry::at(directory.path());
     until(&registry, &["10.0.0.1:1"]).await;
     let theirs = Cluster { id: "theirs", seed: 2 }.context(true);
     let journal = Journal::default();
@@ -251,38 +256,38 @@ async fn strangers_are_told_apart_where_a_cluster_is_known() {
 }
 
 #[tokio::test]
-async fn what_is_no_entry_is_passed_over_and_left_alone() {
-    let folder = folder();
-    let _node = Peer::start(&text(&folder), "c1", 1, "10.0.0.1:1");
-    let registry = Registry::at(folder.path());
+async fn invalid_entries_are_skipped_and_not_removed() {
+    let directory = directory();
+    let _node = Peer::start(&text(&directory), "c1", 1, "10.0.0.1:1");
+    let registry = Registry::at(directory.path());
     until(&registry, &["10.0.0.1:1"]).await;
-    let entry = |node: &str| folder.path().join(format!("{node}@{:016x}.{:016x}.phalanx", 1, 2));
-    let real = fs::read_to_string(folder.path().join(&names(folder.path())[0])).unwrap();
+    let entry = |node: &str| directory.path().join(format!("{node}@{:016x}.{:016x}.phalanx", 1, 2));
+    let real = fs::read_to_string(directory.path().join(&names(directory.path())[0])).unwrap();
     fs::write(entry("half"), &real[..real.len() / 2]).unwrap();
     fs::write(entry("other"), &real).unwrap();
     fs::write(entry("huge"), vec![b' '; 100_000]).unwrap();
-    fs::write(folder.path().join("notes.txt"), "mine").unwrap();
+    fs::write(directory.path().join("notes.txt"), "mine").unwrap();
     fs::create_dir(entry("folder")).unwrap();
     symlink("/etc/passwd", entry("link")).unwrap();
     // A blocking open of this FIFO would wait for a writer.
     assert!(Command::new("mkfifo").arg(entry("pipe")).status().unwrap().success());
-    let before = names(folder.path()).len();
-    timeout(PATIENCE, until(&registry, &["10.0.0.1:1"])).await.unwrap();
-    assert_eq!(names(folder.path()).len(), before);
+    let before = names(directory.path()).len();
+    timeout(TIMEOUT, until(&registry, &["10.0.0.1:1"])).await.unwrap();
+    assert_eq!(names(directory.path()).len(), before);
     // An unfinished entry of a killed process is removed, however.
-    fs::write(folder.path().join(format!(".x@{:016x}.{:016x}.phalanx.new", 1, 2)), "").unwrap();
+    fs::write(directory.path().join(format!(".x@{:016x}.{:016x}.phalanx.new", 1, 2)), "").unwrap();
     until(&registry, &["10.0.0.1:1"]).await;
-    assert_eq!(names(folder.path()).len(), before);
+    assert_eq!(names(directory.path()).len(), before);
 }
 
 #[tokio::test]
-async fn a_hundred_thousand_files_hide_nobody() {
-    let folder = folder();
+async fn node_is_found_among_100_000_files() {
+    let directory = directory();
     for number in 0..100_000 {
-        fs::File::create(folder.path().join(format!("{number}"))).unwrap();
+        fs::File::create(directory.path().join(format!("{number}"))).unwrap();
     }
-    let _node = Peer::start(&text(&folder), "c1", 1, "10.0.0.1:1");
-    let registry = Registry::at(folder.path());
+    let _node = Peer::start(&text(&directory), "c1", 1, "10.0.0.1:1");
+    let registry = Registry::at(directory.path());
     until(&registry, &["10.0.0.1:1"]).await;
     let begin = Instant::now();
     assert_eq!(sockets(&registry, &OURS.context(true)).await, ["10.0.0.1:1"]);
@@ -290,43 +295,43 @@ async fn a_hundred_thousand_files_hide_nobody() {
 }
 
 #[tokio::test]
-async fn an_entry_that_was_cleaned_away_comes_back() {
-    let folder = folder();
-    let _node = Peer::start(&text(&folder), "c1", 1, "10.0.0.1:1");
-    let registry = Registry::at(folder.path());
+async fn deleted_entry_is_published_again() {
+    let directory = directory();
+    let _node = Peer::start(&text(&directory), "c1", 1, "10.0.0.1:1");
+    let registry = Registry::at(directory.path());
     until(&registry, &["10.0.0.1:1"]).await;
-    fs::remove_file(folder.path().join(&names(folder.path())[0])).unwrap();
+    fs::remove_file(directory.path().join(&names(directory.path())[0])).unwrap();
     assert_eq!(sockets(&registry, &OURS.context(true)).await, [""; 0]);
-    timeout(PATIENCE, registry.changed(&OURS.context(true))).await.unwrap();
+    timeout(TIMEOUT, registry.changed(&OURS.context(true))).await.unwrap();
     until(&registry, &["10.0.0.1:1"]).await;
 }
 
 #[tokio::test]
-async fn a_change_is_told_once() {
-    let folder = folder();
-    let (registry, context) = (Registry::at(folder.path()), OURS.context(true));
+async fn change_is_reported_once() {
+    let directory = directory();
+    let (registry, context) = (Registry::at(directory.path()), OURS.context(true));
     assert_eq!(sockets(&registry, &context).await, [""; 0]);
     assert!(timeout(Duration::from_millis(1_500), registry.changed(&context)).await.is_err());
-    let _node = Peer::start(&text(&folder), "c1", 1, "10.0.0.1:1");
-    timeout(PATIENCE, registry.changed(&context)).await.unwrap();
+    let _node = Peer::start(&text(&directory), "c1", 1, "10.0.0.1:1");
+    timeout(TIMEOUT, registry.changed(&context)).await.unwrap();
     until(&registry, &["10.0.0.1:1"]).await;
     assert!(timeout(Duration::from_millis(1_500), registry.changed(&context)).await.is_err());
 }
 
 #[tokio::test]
-async fn the_runtime_folder_is_the_default() {
-    let runtime = folder();
+async fn runtime_directory_is_the_default() {
+    let runtime = directory();
     let text = "phalanx://;discover=registry";
     let mut command = Peer::command(text, "c1", 1, "10.0.0.1:1");
     let _node = Peer(command.env("XDG_RUNTIME_DIR", runtime.path()).spawn().unwrap());
-    let folder = runtime.path().join("phalanx");
-    until(&Registry::at(&folder), &["10.0.0.1:1"]).await;
-    assert_eq!(fs::metadata(&folder).unwrap().permissions().mode() & 0o777, 0o700);
+    let directory = runtime.path().join("phalanx");
+    until(&Registry::at(&directory), &["10.0.0.1:1"]).await;
+    assert_eq!(fs::metadata(&directory).unwrap().permissions().mode() & 0o777, 0o700);
 }
 
 #[tokio::test]
-async fn an_unsafe_folder_is_refused() {
-    let outer = folder();
+async fn unsafe_directory_is_rejected() {
+    let outer = directory();
     let inner = |name: &str| outer.path().join(name);
     fs::create_dir(inner("open")).unwrap();
     fs::set_permissions(inner("open"), fs::Permissions::from_mode(0o777)).unwrap();
@@ -334,7 +339,7 @@ async fn an_unsafe_folder_is_refused() {
     symlink(inner("real"), inner("link")).unwrap();
     fs::write(inner("file"), "").unwrap();
     let context = OURS.context(false);
-    for (name, part) in [
+    for (name, expected) in [
         ("open", "chmod"),
         ("link", "not a directory"),
         ("file", "not a directory"),
@@ -342,10 +347,10 @@ async fn an_unsafe_folder_is_refused() {
     ] {
         let registry = Registry::at(inner(name));
         let error = registry.find(&context).await.unwrap_err().to_string();
-        assert!(error.contains(part), "{name}: {error}");
-        let who = announcement("c1", "10.0.0.1:1");
-        let announced = registry.announce(&context, &who, Box::pin(std::future::pending())).await;
-        assert!(announced.unwrap_err().to_string().contains(part));
+        assert!(error.contains(expected), "{name}: {error}");
+        let announced = announcement("c1", "10.0.0.1:1");
+        let announced = registry.announce(&context, &announced, Box::pin(std::future::pending())).await;
+        assert!(announced.unwrap_err().to_string().contains(expected));
     }
     // A world-writable directory is accepted if it has the sticky bit.
     fs::set_permissions(inner("open"), fs::Permissions::from_mode(0o1777)).unwrap();

@@ -43,8 +43,8 @@ impl Resolver for Table {
             self.running_max.fetch_max(running, Ordering::Relaxed);
             // Names that end in a low digit resolve last, so that the result order cannot be correct by
             // chance.
-            let turns = name.as_str().bytes().last().map_or(0, |last| u8::MAX - last);
-            for _ in 0..turns {
+            let yields = name.as_str().bytes().last().map_or(0, |last| u8::MAX - last);
+            for _ in 0..yields {
                 tokio::task::yield_now().await;
             }
             self.running.fetch_sub(1, Ordering::Relaxed);
@@ -72,7 +72,7 @@ fn sockets(found: &Candidates) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn addresses_come_in_their_order_with_all_that_a_name_stands_for() {
+async fn candidates_keep_peer_order_and_include_every_resolved_address() {
     let table = Arc::new(Table::with(&[("a1", &[1, 2]), ("a2", &[3])]));
     let peers = StaticPeers::parse("a1:5, a2\n[::1]:9;transport=quic,a2,10.0.0.3").unwrap();
     let found = peers.find(&context(&table)).await.unwrap();
@@ -83,14 +83,14 @@ async fn addresses_come_in_their_order_with_all_that_a_name_stands_for() {
 }
 
 #[tokio::test]
-async fn a_name_that_fails_hides_no_other() {
+async fn failing_name_does_not_hide_others() {
     let table = Arc::new(Table::with(&[("good", &[1])]));
     let found = StaticPeers::parse("bad,good,worse").unwrap().find(&context(&table)).await.unwrap();
     assert_eq!(sockets(&found), ["10.0.0.1:7000"]);
 }
 
 #[tokio::test]
-async fn it_fails_only_where_nothing_is_found_and_something_failed() {
+async fn lookup_fails_only_if_a_failure_leaves_no_candidates() {
     let table = Arc::new(Table::default());
     let error = StaticPeers::parse("bad, worse").unwrap().find(&context(&table)).await.unwrap_err();
     let bad = ResolveError::NotFound { name: DnsName::new("bad").unwrap() };
@@ -100,7 +100,7 @@ async fn it_fails_only_where_nothing_is_found_and_something_failed() {
 }
 
 #[tokio::test]
-async fn names_are_looked_up_at_each_try() {
+async fn names_are_resolved_at_each_lookup() {
     let table = Arc::new(Table::default());
     let peers = StaticPeers::parse("later").unwrap();
     assert!(peers.find(&context(&table)).await.is_err());
@@ -111,7 +111,7 @@ async fn names_are_looked_up_at_each_try() {
 }
 
 #[tokio::test]
-async fn look_ups_overlap_but_not_all_at_once() {
+async fn lookup_concurrency_is_limited() {
     let table = Arc::new(Table::default());
     let names: Vec<String> = (0..100).map(|number| format!("name-{number}")).collect();
     for (last, name) in (0..).zip(&names) {
@@ -123,7 +123,7 @@ async fn look_ups_overlap_but_not_all_at_once() {
 }
 
 #[tokio::test]
-async fn answers_are_capped() {
+async fn candidates_and_peers_are_capped() {
     let table = Arc::new(Table::default());
     let many: Vec<u8> = (0..=u8::MAX).collect();
     for name in ["a", "b", "c", "d"] {
@@ -136,7 +136,7 @@ async fn answers_are_capped() {
 }
 
 #[test]
-fn refusals_say_which_and_where() {
+fn parse_errors_identify_the_address() {
     let reason = "b;c=d".parse::<Address>().unwrap_err();
     assert_eq!(
         StaticPeers::parse("a, b;c=d").unwrap_err(),
@@ -147,7 +147,7 @@ fn refusals_say_which_and_where() {
 }
 
 #[tokio::test]
-async fn strategies_of_different_types_stand_in_one_list() {
+async fn strategies_of_different_types_share_one_list() {
     struct Broken;
     impl Discover for Broken {
         async fn find(&self, _: &DiscoverContext) -> Result<Candidates, DiscoverError> {

@@ -7,12 +7,12 @@ use phalanx_jobs::{JobClass, TaskContext};
 pub(crate) async fn explained<C: JobClass, T, E>(
     cx: &TaskContext<C>,
     ended: Result<T, E>,
-    words: impl FnOnce(&E) -> Option<String>,
+    reason: impl FnOnce(&E) -> Option<String>,
 ) -> Result<T, E> {
     if let Err(error) = &ended
-        && let Some(words) = words(error)
+        && let Some(reason) = reason(error)
     {
-        cx.explain_end(words).await;
+        cx.explain_end(reason).await;
     }
     ended
 }

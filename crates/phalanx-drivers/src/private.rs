@@ -18,7 +18,7 @@ pub(crate) fn create(path: &Path) -> io::Result<File> {
 }
 
 /// Creates an owner-only directory and its missing parents. An existing directory keeps its permissions.
-pub(crate) fn create_folder(path: &Path) -> io::Result<()> {
+pub(crate) fn create_dir(path: &Path) -> io::Result<()> {
     let mut builder = std::fs::DirBuilder::new();
     #[cfg(unix)]
     std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
@@ -28,7 +28,7 @@ pub(crate) fn create_folder(path: &Path) -> io::Result<()> {
 /// Removes other users' access from a file that an earlier version or the umask left readable. Logs a warning
 /// if that fails, for example because another user owns the file or the file system has no permissions.
 #[cfg(any(feature = "kv", feature = "wasm"))]
-pub(crate) fn narrow(file: &File, path: &Path) {
+pub(crate) fn restrict(file: &File, path: &Path) {
     #[cfg(unix)]
     {
         use std::os::unix::fs::PermissionsExt;

@@ -78,14 +78,14 @@ impl World {
         Ok(Self { start, now: start, worker, controls, links: BTreeMap::new(), calls: 0 })
     }
 
-    fn say(&self, who: &str, what: &str) {
+    fn log(&self, who: &str, what: &str) {
         println!("{:5.1} s  {who:<9} {what}", (self.now - self.start).as_secs_f64());
     }
 
     fn connect(&mut self, name: &str) -> Result<(), NodeIdError> {
         let (control, worker) = (boot(name)?, boot("camera-7")?);
         let link = LinkNumber(self.links.len() as u64 + 1);
-        self.say("camera-7", &format!("dials {name}: link {}", link.0));
+        self.log("camera-7", &format!("dials {name}: link {}", link.0));
         self.links.insert(link, control.node.clone());
         if let Some(shard) = self.controls.get_mut(&control.node) {
             self.worker.handle_session(self.now, link, control);
@@ -135,10 +135,10 @@ impl World {
 
     fn show(&self, name: &NodeId, message: &Message) {
         match message {
-            Message::Attach(_) => self.say(name.as_str(), "claims the worker: ATTACH"),
-            Message::Ack(ack) => self.say(name.as_str(), &format!("acknowledges through {}", ack.through)),
+            Message::Attach(_) => self.log(name.as_str(), "claims the worker: ATTACH"),
+            Message::Ack(ack) => self.log(name.as_str(), &format!("acknowledges through {}", ack.through)),
             Message::Release(release) => {
-                self.say(name.as_str(), &format!("releases the worker to {}", release.owner.node));
+                self.log(name.as_str(), &format!("releases the worker to {}", release.owner.node));
             }
             _ => {}
         }
@@ -146,9 +146,9 @@ impl World {
 
     fn show_worker(&self, event: &WorkerEvent) {
         match event {
-            WorkerEvent::Owned { owner, .. } => self.say("camera-7", &format!("accepts {}", owner.node)),
-            WorkerEvent::Orphaned => self.say("camera-7", "has no owner"),
-            WorkerEvent::RunTask { task, .. } => self.say("camera-7", &format!("runs task {task}")),
+            WorkerEvent::Owned { owner, .. } => self.log("camera-7", &format!("accepts {}", owner.node)),
+            WorkerEvent::Orphaned => self.log("camera-7", "has no owner"),
+            WorkerEvent::RunTask { task, .. } => self.log("camera-7", &format!("runs task {task}")),
             _ => {}
         }
     }
@@ -156,10 +156,10 @@ impl World {
     fn handle(&mut self, name: &NodeId, event: ControlEvent, handled: &mut usize) {
         match event {
             ControlEvent::Status { status, hosted: Some(fence), .. } => {
-                self.say(name.as_str(), &format!("hosts the proxy under fence {fence}: {status}"));
+                self.log(name.as_str(), &format!("hosts the proxy under fence {fence}: {status}"));
             }
             ControlEvent::Reply(id, outcome) => {
-                self.say(name.as_str(), &format!("call {id} ended: {outcome:?}"))
+                self.log(name.as_str(), &format!("call {id} ended: {outcome:?}"))
             }
             ControlEvent::Handle(batch) => self.handle_batch(name, &batch, handled),
             _ => {}
@@ -169,13 +169,13 @@ impl World {
     fn handle_batch(&mut self, name: &NodeId, batch: &Handle, handled: &mut usize) {
         if let Some(Some(state)) = &batch.restore {
             let state = String::from_utf8_lossy(state);
-            self.say(name.as_str(), &format!("resumes from the checkpoint: {state}"));
+            self.log(name.as_str(), &format!("resumes from the checkpoint: {state}"));
         }
         let Some((last, _)) = batch.entries.last() else { return };
         let texts: Vec<String> = batch.entries.iter().map(|(number, body)| describe(*number, body)).collect();
-        self.say(name.as_str(), &format!("handles {}", texts.join(", ")));
+        self.log(name.as_str(), &format!("handles {}", texts.join(", ")));
         if *handled == 0 {
-            return self.say(name.as_str(), "(its handler has not returned)");
+            return self.log(name.as_str(), "(its handler has not returned)");
         }
         *handled -= 1;
         let state = Some(Bytes::from(format!("everything up to {last}")));
@@ -211,7 +211,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     world.worker.handle_emit(&task, Bytes::from("dusk"));
     world.settle(0)?;
 
-    world.say("a", "crashes before it has acknowledged the last event");
+    world.log("a", "crashes before it has acknowledged the last event");
     let (a, b) = (NodeId::new("a")?, NodeId::new("b")?);
     world.controls.remove(&a);
     world.worker.handle_link_lost(world.now, LinkNumber(1));
@@ -219,7 +219,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     world.settle(0)?;
 
     world.now += Duration::from_secs(2);
-    world.say("b", "sees that a is down and becomes the acting owner");
+    world.log("b", "sees that a is down and becomes the acting owner");
     if let Some(shard) = world.controls.get_mut(&b) {
         shard.handle_owners(world.now, Arc::new(View { me: b.clone(), alive: vec![b] }));
     }

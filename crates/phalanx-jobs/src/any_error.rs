@@ -40,16 +40,16 @@ impl AnyError {
 impl<E: Into<Box<dyn Error + Send + Sync>>> From<E> for AnyError {
     fn from(error: E) -> Self {
         let error = error.into();
-        let mut words = error.to_string();
+        let mut message = error.to_string();
         let mut source = error.source();
         while let Some(cause) = source {
-            let cause_words = cause.to_string();
-            if !words.contains(&cause_words) {
-                words = format!("{words}: {cause_words}");
+            let cause_message = cause.to_string();
+            if !message.contains(&cause_message) {
+                message = format!("{message}: {cause_message}");
             }
             source = cause.source();
         }
-        Self(words)
+        Self(message)
     }
 }
 
@@ -77,7 +77,7 @@ mod tests {
 
     /// The errors of context methods convert with `?` into each common handler error type.
     #[test]
-    fn what_fails_in_a_handler_passes_the_question_mark() {
+    fn context_errors_convert_with_question_mark() {
         fn fails<E: From<EmitError> + From<BlockingPanicked> + From<TransferError>>(
             which: u8,
         ) -> Result<(), E> {
@@ -95,12 +95,12 @@ mod tests {
     }
 
     #[test]
-    fn it_says_the_cause_once_and_travels_as_a_text() {
+    fn includes_each_source_once_and_serializes_as_string() {
         let error = AnyError::from(Endless(TransferError::Source("the tape is torn".to_owned())));
-        let words = "the film has no end: the source of the transfer failed: the tape is torn";
-        assert_eq!(error.to_string(), words);
-        assert_eq!(postcard::to_stdvec(&error), postcard::to_stdvec(words));
-        assert_eq!(CallError::Failed(error).to_string(), format!("the job failed: {words}"));
+        let message = "the film has no end: the source of the transfer failed: the tape is torn";
+        assert_eq!(error.to_string(), message);
+        assert_eq!(postcard::to_stdvec(&error), postcard::to_stdvec(message));
+        assert_eq!(CallError::Failed(error).to_string(), format!("the job failed: {message}"));
         assert_eq!(AnyError::from("short").as_str(), "short");
     }
 }

@@ -36,11 +36,11 @@ impl Default for CallOptions {
 
 /// The initial backoff between attempts. Each retry multiplies it by [`BACKOFF_GROWTH`], up to
 /// [`BACKOFF_MAX`].
-const PAUSE_MIN: Duration = Duration::from_millis(20);
-const PAUSE_GROWTH: u32 = 4;
+const BACKOFF_MIN: Duration = Duration::from_millis(20);
+const BACKOFF_GROWTH: u32 = 4;
 /// The maximum backoff between attempts. Each attempt may query every control node, and thousands of calls
 /// retry after a control node fails. A caller with a directory learns the worker's new location sooner.
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
 /// The cap on the deadline and the retry timeout, which prevents clock overflow.
 const CALL_TIME_MAX: Duration = Duration::from_secs(24 * 60 * 60);
@@ -48,7 +48,7 @@ const CALL_TIME_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// The factor that extends the retry timeout of a query for a task's end while the worker's control node is
 /// down. Workers need up to 15 seconds to detect a control node that dies without closing its links, and a
 /// task's result is worth the wait.
-const HOST_PATIENCE_FACTOR: u32 = 4;
+const HOST_DOWN_TIMEOUT_FACTOR: u32 = 4;
 
 /// An attempt that lasts this long must have reached the worker, because an owner lookup is faster. Its
 /// failure therefore starts a new disruption, which resets the retry timeout and the backoff.
@@ -60,20 +60,20 @@ pub(crate) enum Next {
     /// Report this outcome to the caller.
     Finish(Outcome),
     /// Look up the owner again and retry with the same call ID.
-    Again {
+    Retry {
         /// The delay before the retry.
-        pause: Duration,
+        backoff: Duration,
     },
     /// Retry with a new call ID on the worker's current boot. The call certainly did not run, or is
     /// idempotent.
-    Afresh,
+    RetryWithNewId,
 }
 
 /// The retry state of one call.
 #[derive(Debug)]
 pub(crate) struct Attempts {
     deadline: Instant,
-    patience: Duration,
+    retry_timeout: Duration,
     idempotent: bool,
     /// Whether the call is bound to one boot of the worker, as a command to a task is.
     bound: bool,
@@ -81,14 +81,14 @@ pub(crate) struct Attempts {
     for_end: bool,
     in_doubt: bool,
     /// When the call first saw a failover or handover, during which a disconnected worker may still return.
-    moving_since: Option<Instant>,
+    disrupted_since: Option<Instant>,
     /// Whether the control node that hosted the worker is alive. If so, no failover is pending and only the
     /// worker is missing.
-    host_lives: bool,
+    host_is_alive: bool,
     /// When the last attempt ended.
     ended_at: Instant,
-    pause: Duration,
-    afresh: bool,
+    backoff: Duration,
+    used_new_id: bool,
     /// The trace that the call belongs to.
     pub(crate) trace: CallTrace,
 }
@@ -98,16 +98,16 @@ impl Attempts {
     pub(crate) fn new(now: Instant, options: &CallOptions, bound: bool) -> Self {
         Self {
             deadline: now + options.deadline.min(CALL_TIME_MAX),
-            patience: options.patience.min(CALL_TIME_MAX),
+            retry_timeout: options.patience.min(CALL_TIME_MAX),
             idempotent: options.idempotent,
             bound,
             for_end: false,
             in_doubt: false,
-            moving_since: None,
-            host_lives: false,
+            disrupted_since: None,
+            host_is_alive: false,
             ended_at: now,
-            pause: PAUSE_MIN,
-            afresh: false,
+            backoff: BACKOFF_MIN,
+            used_new_id: false,
             trace: CallTrace::default(),
         }
     }
@@ -126,14 +126,14 @@ impl Attempts {
     /// the call.
     pub(crate) fn options(&self, now: Instant) -> CallOptions {
         let deadline = self.deadline.saturating_duration_since(now);
-        CallOptions { deadline, patience: self.patience, idempotent: self.idempotent }
+        CallOptions { deadline, patience: self.retry_timeout, idempotent: self.idempotent }
     }
 
     /// Returns fresh retry state for the same call on the worker's current boot. Keeps the deadline and
     /// forgets that earlier attempts may have run.
-    pub(crate) fn anew(&self, now: Instant) -> Self {
-        let Self { moving_since, for_end, host_lives, .. } = *self;
-        Self { moving_since, for_end, host_lives, ..Self::new(now, &self.options(now), false) }
+    pub(crate) fn restart(&self, now: Instant) -> Self {
+        let Self { disrupted_since, for_end, host_is_alive, .. } = *self;
+        Self { disrupted_since, for_end, host_is_alive, ..Self::new(now, &self.options(now), false) }
     }
 
     /// Returns whether an earlier attempt may have run.
@@ -147,8 +147,8 @@ impl Attempts {
     }
 
     /// Records whether the control node that last hosted the worker is alive.
-    pub(crate) fn note_host(&mut self, lives: bool) {
-        self.host_lives = lives;
+    pub(crate) fn note_host(&mut self, is_alive: bool) {
+        self.host_is_alive = is_alive;
     }
 
     /// Sets a new deadline, keeping what is known about an ongoing failover or handover.
@@ -158,17 +158,17 @@ impl Attempts {
 
     /// Returns whether a failure with `reason` would still be retried at `then`, ignoring the deadline.
     pub(crate) fn waits_for(&self, then: Instant, reason: &Reason) -> bool {
-        self.until(reason).is_some_and(|until| then < until)
+        self.retry_until(reason).is_some_and(|until| then < until)
     }
 
     /// Returns the time until which a failure with `reason` is retried, or `None` if it is not retried.
-    fn until(&self, reason: &Reason) -> Option<Instant> {
-        if !is_motion(reason) && !matches!(reason, Reason::NotConnected | Reason::NotFound) {
+    fn retry_until(&self, reason: &Reason) -> Option<Instant> {
+        if !is_disruption(reason) && !matches!(reason, Reason::NotConnected | Reason::NotFound) {
             return None;
         }
-        let is_away = self.host_lives && *reason == Reason::NotConnected;
-        let factor = if self.for_end && !is_away { HOST_PATIENCE_FACTOR } else { 1 };
-        Some(self.moving_since? + self.patience * factor)
+        let is_away = self.host_is_alive && *reason == Reason::NotConnected;
+        let factor = if self.for_end && !is_away { HOST_DOWN_TIMEOUT_FACTOR } else { 1 };
+        Some(self.disrupted_since? + self.retry_timeout * factor)
     }
 
     /// Records an attempt's outcome and decides whether to retry.
@@ -186,27 +186,27 @@ impl Attempts {
         };
         self.in_doubt |= doubtful && !planted!("forgotten-doubt");
         if now.saturating_duration_since(self.ended_at) >= SETTLED_AFTER {
-            (self.moving_since, self.pause) = (None, PAUSE_MIN);
+            (self.disrupted_since, self.backoff) = (None, BACKOFF_MIN);
         }
         self.ended_at = now;
-        if has_ended || is_motion(&reason) {
-            self.moving_since.get_or_insert(now);
+        if has_ended || is_disruption(&reason) {
+            self.disrupted_since.get_or_insert(now);
         }
         if reason == Reason::OtherGeneration
             && !self.bound
-            && !self.afresh
+            && !self.used_new_id
             && (!self.in_doubt || self.idempotent)
         {
-            self.afresh = true;
+            self.used_new_id = true;
             self.in_doubt = false;
-            return Next::Afresh;
+            return Next::RetryWithNewId;
         }
-        if let Some(until) = self.until(&reason).filter(|until| now < *until) {
+        if let Some(until) = self.retry_until(&reason).filter(|until| now < *until) {
             // Make the last attempt exactly when the retry timeout expires.
-            let pause = self.pause.min(until - now);
-            if now + pause < self.deadline {
-                self.pause = (self.pause * PAUSE_GROWTH).min(PAUSE_MAX);
-                return Next::Again { pause };
+            let backoff = self.backoff.min(until - now);
+            if now + backoff < self.deadline {
+                self.backoff = (self.backoff * BACKOFF_GROWTH).min(BACKOFF_MAX);
+                return Next::Retry { backoff };
             }
         }
         let in_doubt = self.in_doubt;
@@ -215,7 +215,7 @@ impl Attempts {
 }
 
 /// Returns whether `reason` indicates a failover, a handover or a lost link.
-fn is_motion(reason: &Reason) -> bool {
+fn is_disruption(reason: &Reason) -> bool {
     matches!(reason, Reason::NotHosted | Reason::OwnerUnreachable(_) | Reason::Fenced | Reason::LinkLost)
 }
 
@@ -229,63 +229,63 @@ mod tests {
     }
 
     #[test]
-    fn whoever_waits_for_ever_waits_for_a_day() {
+    fn unlimited_deadline_is_capped_at_one_day() {
         let now = Instant::now();
         let options = CallOptions { deadline: Duration::MAX, patience: Duration::MAX, idempotent: false };
         let mut attempts = Attempts::new(now, &options, false);
-        assert!(matches!(attempts.handle(now, refused(Reason::NotHosted)), Next::Again { .. }));
+        assert!(matches!(attempts.handle(now, refused(Reason::NotHosted)), Next::Retry { .. }));
         assert_eq!(attempts.deadline(), now + CALL_TIME_MAX);
     }
 
     #[test]
-    fn an_absent_worker_is_said_at_once_and_one_in_motion_is_waited_for() {
+    fn disconnected_worker_is_retried_only_during_disruption() {
         let now = Instant::now();
         let mut attempts = Attempts::new(now, &CallOptions::default(), false);
         let absent = refused(Reason::NotConnected);
         assert_eq!(attempts.handle(now, absent.clone()), Next::Finish(absent.clone()));
         let mut attempts = Attempts::new(now, &CallOptions::default(), false);
-        assert!(matches!(attempts.handle(now, refused(Reason::NotHosted)), Next::Again { .. }));
-        assert!(matches!(attempts.handle(now, absent.clone()), Next::Again { .. }));
-        let patience = CallOptions::default().patience;
-        assert_eq!(attempts.handle(now + patience, absent.clone()), Next::Finish(absent));
+        assert!(matches!(attempts.handle(now, refused(Reason::NotHosted)), Next::Retry { .. }));
+        assert!(matches!(attempts.handle(now, absent.clone()), Next::Retry { .. }));
+        let retry_timeout = CallOptions::default().patience;
+        assert_eq!(attempts.handle(now + retry_timeout, absent.clone()), Next::Finish(absent));
     }
 
     #[test]
-    fn patience_begins_with_the_motion_and_anew_with_the_next_one() {
+    fn retry_timeout_restarts_with_each_disruption() {
         let (now, seconds) = (Instant::now(), Duration::from_secs);
         let options = CallOptions { deadline: seconds(60), patience: seconds(5), idempotent: false };
         let mut attempts = Attempts::new(now, &options, true);
         let lost = || Outcome::Unknown(Reason::LinkLost);
         for begin in [now + seconds(20), now + seconds(40)] {
-            assert!(matches!(attempts.handle(begin, lost()), Next::Again { .. }));
+            assert!(matches!(attempts.handle(begin, lost()), Next::Retry { .. }));
             assert!(matches!(
                 attempts.handle(begin + seconds(4), refused(Reason::NotFound)),
-                Next::Again { .. }
+                Next::Retry { .. }
             ));
         }
         // Within one disruption, retries stop at the retry timeout.
         let late = now + seconds(44) + Duration::from_millis(500);
-        assert!(matches!(attempts.handle(late, lost()), Next::Again { .. }));
+        assert!(matches!(attempts.handle(late, lost()), Next::Retry { .. }));
         assert!(matches!(attempts.handle(late + seconds(1), lost()), Next::Finish(_)));
     }
 
     #[test]
-    fn a_deadline_ends_a_round_and_not_the_motion() {
+    fn new_round_keeps_retry_timeout() {
         let (now, seconds) = (Instant::now(), Duration::from_secs);
         let options = CallOptions { deadline: seconds(10), patience: seconds(30), idempotent: true };
         let mut attempts = Attempts::new(now, &options, true);
         let refused = |reason| Outcome::NotExecuted(reason);
-        assert!(matches!(attempts.handle(now + seconds(8), refused(Reason::NotHosted)), Next::Again { .. }));
+        assert!(matches!(attempts.handle(now + seconds(8), refused(Reason::NotHosted)), Next::Retry { .. }));
         let end = now + seconds(10);
         assert!(matches!(attempts.handle(end, refused(Reason::NotFound)), Next::Finish(_)));
         assert!(attempts.waits_for(end, &Reason::NotFound) && !attempts.waits_for(end, &Reason::NoSuchTask));
         attempts.begin_round(end + seconds(10));
-        assert!(matches!(attempts.handle(end, refused(Reason::NotFound)), Next::Again { .. }));
+        assert!(matches!(attempts.handle(end, refused(Reason::NotFound)), Next::Retry { .. }));
         assert!(!attempts.waits_for(now + seconds(38), &Reason::NotFound));
     }
 
     #[test]
-    fn nobody_waits_for_the_answer_of_a_process_that_has_ended() {
+    fn only_idempotent_call_is_retried_after_process_exit() {
         let now = Instant::now();
         let mut attempts = Attempts::new(now, &CallOptions::default(), false);
         let away = Outcome::Unknown(Reason::NotConnected);
@@ -293,60 +293,60 @@ mod tests {
         // An idempotent call is retried for the next process until the retry timeout.
         let options = CallOptions { idempotent: true, ..CallOptions::default() };
         let mut attempts = Attempts::new(now, &options, false);
-        assert!(matches!(attempts.handle(now, Outcome::PROCESS_ENDED), Next::Again { .. }));
+        assert!(matches!(attempts.handle(now, Outcome::PROCESS_ENDED), Next::Retry { .. }));
         let end = attempts.handle(now + options.patience, refused(Reason::NotConnected));
         assert_eq!(end, Next::Finish(away));
     }
 
     #[test]
-    fn the_end_of_a_task_is_worth_a_longer_wait_for_a_control_node_than_for_a_worker() {
-        let (now, patience) = (Instant::now(), Duration::from_secs(3));
-        let options = CallOptions { patience, ..CallOptions::default() };
-        for (lives, waits) in [(true, patience), (false, patience * HOST_PATIENCE_FACTOR)] {
+    fn task_end_query_waits_longer_when_host_is_down() {
+        let (now, retry_timeout) = (Instant::now(), Duration::from_secs(3));
+        let options = CallOptions { patience: retry_timeout, ..CallOptions::default() };
+        for (is_alive, waits) in [(true, retry_timeout), (false, retry_timeout * HOST_DOWN_TIMEOUT_FACTOR)] {
             let mut attempts = Attempts::for_end(now, &options, true);
-            attempts.note_host(lives);
-            assert!(matches!(attempts.handle(now, Outcome::Unknown(Reason::LinkLost)), Next::Again { .. }));
+            attempts.note_host(is_alive);
+            assert!(matches!(attempts.handle(now, Outcome::Unknown(Reason::LinkLost)), Next::Retry { .. }));
             let just_before = now + waits - Duration::from_millis(1);
             assert!(attempts.waits_for(just_before, &Reason::NotConnected));
             assert!(!attempts.waits_for(now + waits, &Reason::NotConnected));
         }
-        let impatient = CallOptions { patience: Duration::ZERO, ..options };
-        let mut attempts = Attempts::for_end(now, &impatient, true);
+        let no_retries = CallOptions { patience: Duration::ZERO, ..options };
+        let mut attempts = Attempts::for_end(now, &no_retries, true);
         assert!(matches!(attempts.handle(now, Outcome::PROCESS_ENDED), Next::Finish(_)));
     }
 
     #[test]
-    fn the_last_attempt_is_at_the_end_of_the_patience() {
+    fn last_attempt_is_at_retry_timeout() {
         let start = Instant::now();
         let options = CallOptions { patience: Duration::from_secs(1), ..CallOptions::default() };
         let (mut attempts, mut now) = (Attempts::new(start, &options, false), start);
-        while let Next::Again { pause } = attempts.handle(now, refused(Reason::NotHosted)) {
-            now += pause;
+        while let Next::Retry { backoff } = attempts.handle(now, refused(Reason::NotHosted)) {
+            now += backoff;
         }
         assert_eq!(now, start + options.patience);
     }
 
     #[test]
-    fn doubt_sticks() {
+    fn unknown_outcome_is_never_downgraded_to_not_executed() {
         let now = Instant::now();
         let mut attempts = Attempts::new(now, &CallOptions::default(), false);
-        assert!(matches!(attempts.handle(now, Outcome::Unknown(Reason::LinkLost)), Next::Again { .. }));
+        assert!(matches!(attempts.handle(now, Outcome::Unknown(Reason::LinkLost)), Next::Retry { .. }));
         let end = attempts.handle(now, refused(Reason::OtherGeneration));
         assert_eq!(end, Next::Finish(Outcome::Unknown(Reason::OtherGeneration)));
     }
 
     #[test]
-    fn a_new_boot_is_asked_afresh_once_and_only_without_doubt() {
+    fn new_boot_is_tried_once_and_only_if_safe() {
         let now = Instant::now();
         let other = || refused(Reason::OtherGeneration);
         let mut attempts = Attempts::new(now, &CallOptions::default(), false);
-        assert_eq!(attempts.handle(now, other()), Next::Afresh);
+        assert_eq!(attempts.handle(now, other()), Next::RetryWithNewId);
         assert_eq!(attempts.handle(now, other()), Next::Finish(other()));
         let mut bound = Attempts::new(now, &CallOptions::default(), true);
         assert_eq!(bound.handle(now, other()), Next::Finish(other()));
         let mut idempotent =
             Attempts::new(now, &CallOptions { idempotent: true, ..CallOptions::default() }, false);
         idempotent.handle(now, Outcome::Unknown(Reason::LinkLost));
-        assert_eq!(idempotent.handle(now, other()), Next::Afresh);
+        assert_eq!(idempotent.handle(now, other()), Next::RetryWithNewId);
     }
 }

@@ -16,7 +16,7 @@ use crate::wire::CallId;
 
 /// The largest capacity that an empty map retains, enough for a few dozen regular callers. There are
 /// thousands of maps, and most see a larger burst at some point.
-const ROOM_KEPT_MAX: usize = 128;
+const RETAINED_CAPACITY_MAX: usize = 128;
 
 /// A hash map from call IDs to values, with deterministic iteration order.
 #[derive(Debug)]
@@ -56,16 +56,16 @@ impl<V> CallMap<V> {
 
     pub(crate) fn remove(&mut self, id: &CallId) -> Option<V> {
         let value = self.0.remove(id);
-        if self.0.is_empty() && self.0.capacity() > ROOM_KEPT_MAX {
+        if self.0.is_empty() && self.0.capacity() > RETAINED_CAPACITY_MAX {
             self.0 = HashMap::default();
         }
         value
     }
 
     /// Returns the sorted IDs of the entries whose value satisfies the predicate.
-    pub(crate) fn ids_where(&self, mut holds: impl FnMut(&V) -> bool) -> Vec<CallId> {
+    pub(crate) fn ids_where(&self, mut predicate: impl FnMut(&V) -> bool) -> Vec<CallId> {
         let mut ids: Vec<CallId> =
-            self.0.iter().filter(|(_, value)| holds(value)).map(|(id, _)| id.clone()).collect();
+            self.0.iter().filter(|(_, value)| predicate(value)).map(|(id, _)| id.clone()).collect();
         ids.sort_unstable();
         ids
     }
@@ -117,7 +117,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_an_ordered_map_to_whoever_looks(
+        fn behaves_like_an_ordered_map(
             steps in prop::collection::vec((any::<bool>(), 0u64..200, any::<bool>()), 0..400)
         ) {
             let (mut map, mut model) = (CallMap::default(), BTreeMap::new());

@@ -220,7 +220,7 @@ mod tests {
     job_class! {
         /// A class with every entry, in a different order.
         #[derive(Debug, PartialEq)]
-        pub(crate) struct Whole = "whole", version (1 + 1) {
+        pub(crate) struct Full = "whole", version (1 + 1) {
             error: String,
             /// An entry with a doc comment and a type that contains commas.
             event: std::collections::BTreeMap<u8, Vec<(u8, u16)>>,
@@ -239,18 +239,18 @@ mod tests {
     }
 
     #[test]
-    fn each_part_is_in_its_place_and_the_others_are_nothing() {
+    fn entries_set_their_types_and_default_to_nothing() {
         type Events = std::collections::BTreeMap<u8, Vec<(u8, u16)>>;
-        fn whole(_: impl Is<[u8; 4], Option<u32>, u8, u16, bool, (), Events, String>) {}
-        fn bare(_: impl Is<Nothing, Nothing, Nothing, Nothing, Nothing, Nothing, Nothing, Nothing>) {}
-        whole(Whole);
-        bare(Bare);
-        assert_eq!((Whole::NAME, Whole::VERSION), ("whole", 2));
+        fn assert_full(_: impl Is<[u8; 4], Option<u32>, u8, u16, bool, (), Events, String>) {}
+        fn assert_bare(_: impl Is<Nothing, Nothing, Nothing, Nothing, Nothing, Nothing, Nothing, Nothing>) {}
+        assert_full(Full);
+        assert_bare(Bare);
+        assert_eq!((Full::NAME, Full::VERSION), ("whole", 2));
         assert_eq!((Bare::NAME, Bare::VERSION), (LONG, 7));
     }
 
     /// Stubs of the crate items that the macro uses, so that `rustc` can compile it without dependencies.
-    const AROUND: &str = "
+    const STUBS: &str = "
         mod class { pub(crate) const CLASS_NAME_BYTES_MAX: usize = 64; }
         mod registry { pub(crate) const BUILTIN_PREFIX: &str = \"phalanx.\"; }
         pub use class_macro::check_class_name;
@@ -263,24 +263,24 @@ mod tests {
     ";
 
     /// Compiles a program that declares `class`. Returns the compiler's errors, or "nothing" on success.
-    fn said_of(class: &str) -> String {
-        let folder = tempfile::tempdir().unwrap();
-        let (program, output) = (folder.path().join("program.rs"), folder.path().join("program"));
-        std::fs::write(folder.path().join("class_macro.rs"), include_str!("class_macro.rs")).unwrap();
-        let text = format!("#[macro_use] mod class_macro; {AROUND} job_class! {{ {class} }} fn main() {{}}");
+    fn compile_errors(class: &str) -> String {
+        let directory = tempfile::tempdir().unwrap();
+        let (program, output) = (directory.path().join("program.rs"), directory.path().join("program"));
+        std::fs::write(directory.path().join("class_macro.rs"), include_str!("class_macro.rs")).unwrap();
+        let text = format!("#[macro_use] mod class_macro; {STUBS} job_class! {{ {class} }} fn main() {{}}");
         std::fs::write(&program, text).unwrap();
         let mut rustc = Command::new(option_env!("RUSTC").unwrap_or("rustc"));
         let run =
             rustc.args(["--edition", "2024", "--emit", "metadata", "-o"]).arg(output).arg(program).output();
         let run = run.unwrap();
-        let said = String::from_utf8_lossy(&run.stderr).into_owned();
-        if run.status.success() { "nothing".to_owned() } else { said }
+        let stderr = String::from_utf8_lossy(&run.stderr).into_owned();
+        if run.status.success() { "nothing".to_owned() } else { stderr }
     }
 
     #[test]
-    fn mistakes_are_told_in_words_that_help() {
+    fn invalid_declarations_get_helpful_errors() {
         let name = format!("struct A = \"{}\", version 1 {{}}", "a".repeat(65));
-        for (class, words) in [
+        for (class, expected) in [
             ("struct A = \"a\", version 1 { request: u8 => u8 }", "nothing"),
             ("struct A = \"a\", version 1 { request: u8 }", "write `request: Request => Reply` once"),
             ("struct A = \"a\", version 1 { task: u8 => u8 event: u8 }", "a comma before the next entry"),
@@ -296,8 +296,8 @@ mod tests {
             ("struct A = \"phalanx.a\", version 1 {}", "reserved for built-in job classes"),
             (&name, "must be 1 to 64 bytes long"),
         ] {
-            let said = said_of(class);
-            assert!(said.contains(words), "{class}: {said}");
+            let errors = compile_errors(class);
+            assert!(errors.contains(expected), "{class}: {errors}");
         }
     }
 }

@@ -24,7 +24,7 @@ pub(crate) fn encode<T: Payload>(value: &T) -> Result<Bytes, Reason> {
 ///
 /// # Errors
 /// Otherwise fails like [`encode`].
-pub(crate) fn encode_told<T: Payload>(value: &T) -> Result<Bytes, Reason> {
+pub(crate) fn encode_from_worker<T: Payload>(value: &T) -> Result<Bytes, Reason> {
     match payload::encode(value) {
         Err(error @ PayloadError::FieldLeftOut { .. }) => {
             tracing::debug!(%error, "payload skips a field, so its reader will misread the following fields");

@@ -60,4 +60,4 @@ pub const OFFER_MARGIN: Duration = Duration::from_secs(15);
 
 /// The minimum interval between scans of in-flight calls for expired deadlines. A scan of a full table takes
 /// tens of microseconds.
-pub(crate) const DEADLINE_LOOK_INTERVAL: Duration = Duration::from_millis(1);
+pub(crate) const DEADLINE_SCAN_INTERVAL: Duration = Duration::from_millis(1);

@@ -39,12 +39,12 @@ pub(crate) fn write<T: Serialize + ?Sized, F: Flavor>(
 }
 
 /// The serializer for the elements of a sequence, map, struct or enum variant.
-pub(crate) struct Parts<'a, F: Flavor> {
+pub(crate) struct Compound<'a, F: Flavor> {
     encoder: &'a mut Encoder<F>,
     owner: &'static str,
 }
 
-impl<F: Flavor> Parts<'_, F> {
+impl<F: Flavor> Compound<'_, F> {
     fn write<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
         value.serialize(&mut *self.encoder)
     }
@@ -67,13 +67,13 @@ macro_rules! pass_on {
 impl<'a, F: Flavor> ser::Serializer for &'a mut Encoder<F> {
     type Ok = ();
     type Error = Error;
-    type SerializeSeq = Parts<'a, F>;
-    type SerializeTuple = Parts<'a, F>;
-    type SerializeTupleStruct = Parts<'a, F>;
-    type SerializeTupleVariant = Parts<'a, F>;
-    type SerializeMap = Parts<'a, F>;
-    type SerializeStruct = Parts<'a, F>;
-    type SerializeStructVariant = Parts<'a, F>;
+    type SerializeSeq = Compound<'a, F>;
+    type SerializeTuple = Compound<'a, F>;
+    type SerializeTupleStruct = Compound<'a, F>;
+    type SerializeTupleVariant = Compound<'a, F>;
+    type SerializeMap = Compound<'a, F>;
+    type SerializeStruct = Compound<'a, F>;
+    type SerializeStructVariant = Compound<'a, F>;
 
     pass_on! {
         serialize_bool(value: bool);
@@ -131,17 +131,17 @@ impl<'a, F: Flavor> ser::Serializer for &'a mut Encoder<F> {
         value.serialize(self)
     }
 
-    fn serialize_seq(self, length: Option<usize>) -> Result<Parts<'a, F>, Error> {
+    fn serialize_seq(self, length: Option<usize>) -> Result<Compound<'a, F>, Error> {
         self.postcard.serialize_seq(length)?;
-        Ok(Parts { encoder: self, owner: "" })
+        Ok(Compound { encoder: self, owner: "" })
     }
 
-    fn serialize_tuple(self, _: usize) -> Result<Parts<'a, F>, Error> {
-        Ok(Parts { encoder: self, owner: "" })
+    fn serialize_tuple(self, _: usize) -> Result<Compound<'a, F>, Error> {
+        Ok(Compound { encoder: self, owner: "" })
     }
 
-    fn serialize_tuple_struct(self, owner: &'static str, _: usize) -> Result<Parts<'a, F>, Error> {
-        Ok(Parts { encoder: self, owner })
+    fn serialize_tuple_struct(self, owner: &'static str, _: usize) -> Result<Compound<'a, F>, Error> {
+        Ok(Compound { encoder: self, owner })
     }
 
     fn serialize_tuple_variant(
@@ -150,18 +150,18 @@ impl<'a, F: Flavor> ser::Serializer for &'a mut Encoder<F> {
         index: u32,
         variant: &'static str,
         _: usize,
-    ) -> Result<Parts<'a, F>, Error> {
+    ) -> Result<Compound<'a, F>, Error> {
         self.postcard.serialize_unit_variant(name, index, variant)?;
-        Ok(Parts { encoder: self, owner: variant })
+        Ok(Compound { encoder: self, owner: variant })
     }
 
-    fn serialize_map(self, length: Option<usize>) -> Result<Parts<'a, F>, Error> {
+    fn serialize_map(self, length: Option<usize>) -> Result<Compound<'a, F>, Error> {
         self.postcard.serialize_map(length)?;
-        Ok(Parts { encoder: self, owner: "" })
+        Ok(Compound { encoder: self, owner: "" })
     }
 
-    fn serialize_struct(self, owner: &'static str, _: usize) -> Result<Parts<'a, F>, Error> {
-        Ok(Parts { encoder: self, owner })
+    fn serialize_struct(self, owner: &'static str, _: usize) -> Result<Compound<'a, F>, Error> {
+        Ok(Compound { encoder: self, owner })
     }
 
     fn serialize_struct_variant(
@@ -170,16 +170,16 @@ impl<'a, F: Flavor> ser::Serializer for &'a mut Encoder<F> {
         index: u32,
         variant: &'static str,
         _: usize,
-    ) -> Result<Parts<'a, F>, Error> {
+    ) -> Result<Compound<'a, F>, Error> {
         self.postcard.serialize_unit_variant(name, index, variant)?;
-        Ok(Parts { encoder: self, owner: variant })
+        Ok(Compound { encoder: self, owner: variant })
     }
 }
 
 /// Implements the serde traits for compound types with unnamed elements.
 macro_rules! parts {
     ($($of:ident: $($method:ident),*;)*) => {
-        $(impl<F: Flavor> ser::$of for Parts<'_, F> {
+        $(impl<F: Flavor> ser::$of for Compound<'_, F> {
             type Ok = ();
             type Error = Error;
 
@@ -205,7 +205,7 @@ parts! {
 /// Implements the serde traits for compound types with named fields, which can be skipped.
 macro_rules! fields {
     ($($of:ident)*) => {
-        $(impl<F: Flavor> ser::$of for Parts<'_, F> {
+        $(impl<F: Flavor> ser::$of for Compound<'_, F> {
             type Ok = ();
             type Error = Error;
 

@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use crate::class::JobClass;
 use crate::context::{RequestContext, TaskContext};
 use crate::outcome::TaskError;
-use crate::shelf::Shelf;
+use crate::pinned_input::Shelf;
 use crate::spans::current_trace;
 use crate::wire::{Instance, OnDisconnect, TaskId};
 

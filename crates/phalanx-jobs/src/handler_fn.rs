@@ -138,7 +138,7 @@ pub trait AnswerRequest<C: JobClass, A>: Send + Sync + 'static {
     fn answer(
         &self,
         cx: RequestContext,
-        question: C::Request,
+        request: C::Request,
     ) -> impl Future<Output = Result<C::Reply, C::Error>> + Send;
 }
 
@@ -180,9 +180,9 @@ where
     fn answer(
         &self,
         _: RequestContext,
-        question: C::Request,
+        request: C::Request,
     ) -> impl Future<Output = Result<C::Reply, C::Error>> + Send {
-        self.clone()(question)
+        self.clone()(request)
     }
 }
 
@@ -195,9 +195,9 @@ where
     fn answer(
         &self,
         cx: RequestContext,
-        question: C::Request,
+        request: C::Request,
     ) -> impl Future<Output = Result<C::Reply, C::Error>> + Send {
-        self.clone()(cx, question)
+        self.clone()(cx, request)
     }
 }
 
@@ -257,9 +257,9 @@ impl<C: JobClass, F: AnswerRequest<C, A>, A: 'static> JobHandler<C> for RequestF
     fn request(
         &self,
         cx: RequestContext,
-        question: C::Request,
+        request: C::Request,
     ) -> impl Future<Output = Result<C::Reply, C::Error>> + Send {
-        self.0.answer(cx, question)
+        self.0.answer(cx, request)
     }
 }
 
@@ -277,9 +277,9 @@ impl<C: JobClass, R: JobHandler<C>, T: JobHandler<C>> JobHandler<C> for RequestA
     fn request(
         &self,
         cx: RequestContext,
-        question: C::Request,
+        request: C::Request,
     ) -> impl Future<Output = Result<C::Reply, C::Error>> + Send {
-        self.requests.request(cx, question)
+        self.requests.request(cx, request)
     }
 
     fn task(

@@ -19,7 +19,7 @@ pub const ENDED_INSTANCES_MAX: usize = 4_096;
 type Key = (String, String);
 
 #[derive(Debug, Default)]
-struct Known {
+struct InstanceState {
     attempt: u64,
     /// The instance's unfinished tasks, the running one first. There are at most two: the second waits for
     /// the first.
@@ -32,8 +32,8 @@ struct Known {
 /// earlier one after a later one.
 #[derive(Debug, Default)]
 pub struct InstanceTable {
-    known: BTreeMap<Key, Known>,
-    of_task: BTreeMap<TaskId, Key>,
+    instances: BTreeMap<Key, InstanceState>,
+    by_task: BTreeMap<TaskId, Key>,
     /// The instances without a task, ordered by when their last task ended.
     ended: BTreeMap<u64, Key>,
     ends: u64,
@@ -59,8 +59,8 @@ impl InstanceTable {
     ///
     /// Returns [`Reason::Superseded`] if the same or a later attempt was already accepted.
     pub fn check(&self, instance: &Instance) -> Result<(), Reason> {
-        match self.known.get(&key(instance)) {
-            Some(known) if known.attempt >= instance.attempt() => Err(Reason::Superseded),
+        match self.instances.get(&key(instance)) {
+            Some(state) if state.attempt >= instance.attempt() => Err(Reason::Superseded),
             _ => Ok(()),
         }
     }
@@ -69,34 +69,34 @@ impl InstanceTable {
     /// must end them, and start the new task once none is running.
     pub fn accept(&mut self, instance: &Instance, task: TaskId) -> Predecessors {
         let key = key(instance);
-        let known = self.known.entry(key.clone()).or_default();
-        known.attempt = instance.attempt();
-        if let Some(place) = known.ended.take() {
-            self.ended.remove(&place);
+        let state = self.instances.entry(key.clone()).or_default();
+        state.attempt = instance.attempt();
+        if let Some(position) = state.ended.take() {
+            self.ended.remove(&position);
         }
         let found =
-            Predecessors { running: known.tasks.front().cloned(), waiting: known.tasks.get(1).cloned() };
-        known.tasks.push_back(task.clone());
-        self.of_task.insert(task, key);
+            Predecessors { running: state.tasks.front().cloned(), waiting: state.tasks.get(1).cloned() };
+        state.tasks.push_back(task.clone());
+        self.by_task.insert(task, key);
         found
     }
 
     /// Records the end of any task. Returns the attempt that was waiting for it and can now start, if any.
     pub fn end(&mut self, task: &TaskId) -> Option<TaskId> {
-        let key = self.of_task.remove(task)?;
-        let known = self.known.get_mut(&key)?;
-        let was_running = known.tasks.front() == Some(task);
-        known.tasks.retain(|other| other != task);
-        let next = known.tasks.front().cloned().filter(|_| was_running);
-        if known.tasks.is_empty() {
+        let key = self.by_task.remove(task)?;
+        let state = self.instances.get_mut(&key)?;
+        let was_running = state.tasks.front() == Some(task);
+        state.tasks.retain(|other| other != task);
+        let next = state.tasks.front().cloned().filter(|_| was_running);
+        if state.tasks.is_empty() {
             self.ends += 1;
-            known.ended = Some(self.ends);
+            state.ended = Some(self.ends);
             self.ended.insert(self.ends, key);
         }
         if self.ended.len() > ENDED_INSTANCES_MAX
             && let Some((_, oldest)) = self.ended.pop_first()
         {
-            self.known.remove(&oldest);
+            self.instances.remove(&oldest);
         }
         next
     }
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_attempt_waits_for_an_earlier_one_and_takes_the_place_of_one_between() {
+    fn later_attempt_waits_for_running_one_and_replaces_waiting_one() {
         let mut table = InstanceTable::default();
         assert_eq!(table.accept(&attempt(0, 1), task(1)), Predecessors::default());
         assert_eq!(table.check(&attempt(0, 1)), Err(Reason::Superseded));
@@ -174,7 +174,7 @@ mod tests {
                     live.push(new);
                 }
                 prop_assert!(live.len() <= 2);
-                prop_assert_eq!(table.of_task.len(), alive.iter().map(Vec::len).sum::<usize>());
+                prop_assert_eq!(table.by_task.len(), alive.iter().map(Vec::len).sum::<usize>());
             }
         }
 
@@ -191,7 +191,7 @@ mod tests {
                 table.accept(&instance, task(sequence));
                 table.end(&task(sequence));
                 prop_assert!(table.ended.len() <= ENDED_INSTANCES_MAX);
-                prop_assert!(table.known.len() <= ENDED_INSTANCES_MAX + 1);
+                prop_assert!(table.instances.len() <= ENDED_INSTANCES_MAX + 1);
             }
             prop_assert_eq!(table.check(&attempt(usize::MAX, 9)), Err(Reason::Superseded));
             prop_assert!(table.check(&attempt(5, 1)).is_ok(), "the oldest instance should be forgotten");

@@ -5,46 +5,46 @@
 
 mod any_error;
 mod attempts;
-mod begun;
 mod call_map;
 mod carrier;
+mod certificate_queries;
 mod class;
 mod class_macro;
-mod client_questions;
+mod client_queries;
 mod codec;
 mod config;
 mod context;
 mod control;
 mod counts;
-mod data_questions;
+mod data_queries;
 #[cfg(feature = "tokio")]
 mod driver;
-mod earliest;
+mod earliest_deadline;
 mod encoder;
-mod ending;
 mod events;
+mod exit_status;
 mod handler;
 mod handler_fn;
-mod health_questions;
+mod health_queries;
 mod instances;
 mod lifecycle;
-mod metrics_questions;
-mod observe;
+mod metrics_queries;
+mod observer;
 mod operations;
-mod operator_questions;
+mod operator_queries;
 mod outcome;
 mod ownership;
-mod passport_questions;
 mod payload;
+mod pinned_input;
 mod program_exit;
 mod registry;
 mod session;
-mod shelf;
 mod spans;
+mod started_calls;
 mod task_logs;
-mod task_questions;
+mod task_queries;
 mod tasks;
-mod topic_questions;
+mod topic_queries;
 mod transfer;
 mod transmit;
 pub mod wire;
@@ -53,12 +53,12 @@ mod worker_drain;
 
 pub use any_error::AnyError;
 pub use attempts::CallOptions;
-pub use begun::{Begun, BegunTable, CALLERS_MAX, ENDED_BYTES_MAX, ENDED_CALLS_MAX};
 pub use carrier::{Carrier, CarrierLost, FrameSink, FrameSource, Stream};
+pub use certificate_queries::PassportQuestions;
 pub use class::{CLASS_NAME_BYTES_MAX, JOB_CLASSES_MAX, JobClass, Nothing, Payload};
 #[doc(hidden)]
 pub use class_macro::check_class_name;
-pub use client_questions::ClientQuestions;
+pub use client_queries::ClientQuestions;
 pub use config::{
     CLAIM_RETRY, Config, DISCONNECT_GRACE, LINGER, LOST_PROXY_KEPT, OFFER_MARGIN, OFFER_RETRY, OWNER_HELD_MIN,
 };
@@ -72,7 +72,7 @@ pub use control::{
 #[doc(hidden)]
 pub use counts::RequestCounts;
 pub use counts::{CallCounts, ControlCounts, Durations, HandoverCounts, TransferCounts, WorkerCounts};
-pub use data_questions::DataQuestions;
+pub use data_queries::DataQuestions;
 #[cfg(feature = "tokio")]
 pub use driver::{
     Accepted, ControlConfig, ControlService, Dial, Drain, DrainOptions, EncodedTask, Ended, Fetch, Gateway,
@@ -80,29 +80,29 @@ pub use driver::{
     OperationError, TaskHandle, TaskUse, Tasks, WorkerChange, WorkerHandle, WorkerInfo, WorkerService,
     WorkerSettings, WorkerView, accept,
 };
-pub use ending::TaskEnding;
 pub use events::{
     Cursor, EVENTS_IN_FLIGHT_BYTES_MAX, EVENTS_IN_FLIGHT_MAX, Entry, LOGS_MAX, Log, Outbox, Received,
 };
+pub use exit_status::TaskEnding;
 pub use handler::{EventContext, EventHandler, JobHandler, Kept};
 pub use handler_fn::{EventFn, RequestAndTaskFn, RequestFn, TaskFn, event_fn, request_fn, task_fn};
-pub use health_questions::HealthQuestions;
+pub use health_queries::HealthQuestions;
 pub use instances::{ENDED_INSTANCES_MAX, InstanceTable, Predecessors};
 pub use lifecycle::{EndSummary, TaskState};
-pub use metrics_questions::MetricsQuestions;
-pub use observe::{NoObserver, Observation, Observer};
+pub use metrics_queries::MetricsQuestions;
+pub use observer::{NoObserver, Observation, Observer};
 pub use operations::{
     ENDED_TASKS_PAGE_MAX, EndedTask, NodeInfo, Operation, OperationReply, Operations, STOPPING_NAMED_MAX,
     StopProgress, StoppingTask, TASKS_PAGE_MAX, TaskDetails, TaskInfo,
 };
-pub use operator_questions::OperatorQuestions;
+pub use operator_queries::OperatorQuestions;
 pub use outcome::{CallError, Cap, Outcome, REASON_TEXT_BYTES_MAX, Reason, TaskEnd, TaskError};
 pub use ownership::{
     Acting, Arbiter, Dialled, Directory, Finder, FinderConfig, GIVING_PAUSE, GIVING_STEP_MAX, Handover,
     Holding, MOVES_IN_FLIGHT_MAX, MOVES_PER_SECOND, NoDirectory, Owners, Pacer, Present, Stage, Step,
     Steward, Target, Verdict,
 };
-pub use passport_questions::PassportQuestions;
+pub use started_calls::{Begun, BegunTable, CALLERS_MAX, ENDED_BYTES_MAX, ENDED_CALLS_MAX};
 /// A deprecated alias of [`Handover`].
 #[deprecated(since = "0.1.4", note = "renamed to `Handover`")]
 pub type Giving = Handover;
@@ -113,19 +113,19 @@ pub use registry::{EventHandlers, JobHandlers, RegisterError};
 /// A deprecated alias of [`JobHandlers`].
 #[deprecated(since = "0.1.3", note = "renamed to `JobHandlers`")]
 pub type Jobs = JobHandlers;
+pub use pinned_input::Shelf;
 /// A deprecated alias of [`LinkNumber`].
 #[deprecated(since = "0.1.4", note = "renamed to `LinkNumber`")]
 pub use session::LinkNumber as LinkId;
 pub use session::{Admitted, LinkNumber, Session, SessionLink, SessionTimeout, Side, Violation};
-pub use shelf::Shelf;
 pub use spans::{Span, SpanInfo, SpanKind, Tracer, current_trace};
 pub use task_logs::{LOG_BYTES_MAX, LOG_LINE_BYTES_MAX, LOG_LINES_MAX};
-pub use task_questions::{PROGRAM_BYTES_MAX, TaskAnswer, TaskNote, TaskQuestion, TaskQuestions};
+pub use task_queries::{PROGRAM_BYTES_MAX, TaskAnswer, TaskNote, TaskQuestion, TaskQuestions};
 pub use tasks::{
     COMMANDS_MAX, END_HEARD_MAX, ENDED_OUTPUT_BYTES_MAX, ENDED_TASKS_MAX, TaskStart, TaskTable, Waiting,
     Watch,
 };
-pub use topic_questions::{ShareQuestions, TopicQuestions};
+pub use topic_queries::{ShareQuestions, TopicQuestions};
 pub use transfer::{OutgoingTransfer, Transfer, TransferError};
 pub use transmit::Transmit;
 pub use worker::{SUPERSEDED_GRACE, WorkerCore, WorkerEvent, WorkerIdentity};

@@ -7,7 +7,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::outcome::{Reason, TaskEnd, shortened};
+use crate::outcome::{Reason, TaskEnd, truncate_reason};
 
 /// The lifecycle state of a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -100,7 +100,9 @@ impl From<&TaskEnd> for EndSummary {
             TaskEnd::Failed(_) => Self::Failed,
             TaskEnd::Stopped => Self::Stopped,
             // A misbehaving worker can send text of any length, so truncate it.
-            TaskEnd::Aborted(Reason::Panicked(text)) => Self::Aborted(Reason::Panicked(shortened(text))),
+            TaskEnd::Aborted(Reason::Panicked(text)) => {
+                Self::Aborted(Reason::Panicked(truncate_reason(text)))
+            }
             TaskEnd::Aborted(reason) => Self::Aborted(reason.clone()),
             TaskEnd::Lost => Self::Lost,
             TaskEnd::Killed => Self::Killed,

@@ -85,7 +85,7 @@ pub enum Reason {
     Malformed,
     /// The job class's code failed, with the given (truncated) message. Either its handler panicked or one of
     /// its types cannot be serialized; see [`PayloadError`](crate::PayloadError).
-    #[error("{}", failure(.0))]
+    #[error("{}", failure_message(.0))]
     Panicked(String),
     /// The call's ID is older than the window of calls that the worker remembers.
     #[error("the worker no longer remembers the outcome of this call")]
@@ -238,17 +238,17 @@ impl Reason {
     /// Creates the reason for a task that was not started because the worker does not hold its pinned input.
     #[must_use]
     pub fn not_held(why: &dyn std::fmt::Display) -> Self {
-        Self::Panicked(shortened(&format!("{NOT_HELD}{why}")))
+        Self::Panicked(truncate_reason(&format!("{NOT_HELD}{why}")))
     }
 
     /// Creates the reason for an operator's call that a control node refuses, with the explanation `why`.
     pub(crate) fn refused_by_gateway(why: &str) -> Self {
-        Self::Panicked(shortened(&format!("{REFUSED_BY_GATEWAY}{why}")))
+        Self::Panicked(truncate_reason(&format!("{REFUSED_BY_GATEWAY}{why}")))
     }
 
     /// Creates the reason for a call that a handler refuses when its class has no suitable error.
     pub(crate) fn refused_by_handler(why: &str) -> Self {
-        Self::Panicked(shortened(&format!("{REFUSED_BY_HANDLER}{why}")))
+        Self::Panicked(truncate_reason(&format!("{REFUSED_BY_HANDLER}{why}")))
     }
 
     /// Returns the handler's explanation if it refused the call with
@@ -272,7 +272,7 @@ impl Reason {
 }
 
 /// Formats the message of [`Reason::Panicked`], which covers panics, serialization failures and refusals.
-fn failure(text: &str) -> String {
+fn failure_message(text: &str) -> String {
     let prefixes = [NOT_HELD, REFUSED_BY_GATEWAY, REFUSED_BY_HANDLER];
     match prefixes.iter().find_map(|prefix| text.strip_prefix(prefix)) {
         Some(why) => why.to_owned(),
@@ -282,12 +282,12 @@ fn failure(text: &str) -> String {
 }
 
 /// Truncates untrusted text to the length that a [`Reason`] may carry.
-pub(crate) fn shortened(text: &str) -> String {
-    shortened_to(text, REASON_TEXT_BYTES_MAX)
+pub(crate) fn truncate_reason(text: &str) -> String {
+    truncate_to(text, REASON_TEXT_BYTES_MAX)
 }
 
 /// Truncates `text` to at most `bytes_max` bytes, at a character boundary.
-pub(crate) fn shortened_to(text: &str, bytes_max: usize) -> String {
+pub(crate) fn truncate_to(text: &str, bytes_max: usize) -> String {
     let mut end = text.len().min(bytes_max);
     while !text.is_char_boundary(end) {
         end -= 1;
@@ -298,5 +298,5 @@ pub(crate) fn shortened_to(text: &str, bytes_max: usize) -> String {
 /// Returns the truncated message of a caught panic.
 pub(crate) fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().copied().or(panic.downcast_ref::<String>().map(String::as_str));
-    shortened(text.unwrap_or("no panic message"))
+    truncate_reason(text.unwrap_or("no panic message"))
 }

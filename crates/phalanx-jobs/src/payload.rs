@@ -9,7 +9,7 @@ use postcard::ser_flavors::{Slice, StdVec};
 
 use crate::class::Payload;
 use crate::encoder::{Skipped, write};
-use crate::outcome::{CANNOT_TRAVEL, Reason, shortened};
+use crate::outcome::{CANNOT_TRAVEL, Reason, truncate_reason};
 use crate::wire::PAYLOAD_BYTES_MAX;
 
 /// Why a job class's value cannot be serialized for the wire.
@@ -80,7 +80,7 @@ impl From<PayloadError> for Reason {
             PayloadError::TooLarge { bytes, bytes_max, .. } => {
                 Self::TooLarge { bytes: bytes as u64, bytes_max: bytes_max as u64 }
             }
-            error => Self::Panicked(shortened(&error.to_string())),
+            error => Self::Panicked(truncate_reason(&error.to_string())),
         }
     }
 }
@@ -212,7 +212,7 @@ mod tests {
 
     /// The lengths are chosen so that the stack buffer ends inside every field.
     #[test]
-    fn the_bytes_are_those_of_postcard() {
+    fn encoding_matches_postcard() {
         for length in 300..600 {
             let value = all(length);
             let bytes = encode(&value).unwrap();
@@ -255,34 +255,34 @@ mod tests {
         Number { value: u8 },
     }
 
-    fn refused<T: Payload>(value: &T, parts: &[&str]) {
+    fn assert_rejected<T: Payload>(value: &T, fragments: &[&str]) {
         let error = check_payload(value).unwrap_err();
         let text = error.to_string();
-        for part in [&[type_name::<T>()], parts].concat() {
-            assert!(text.contains(part), "{part} is missing: {text}");
+        for fragment in [&[type_name::<T>()], fragments].concat() {
+            assert!(text.contains(fragment), "{fragment} is missing: {text}");
         }
-        let is_seen_at_the_other_end = matches!(error, PayloadError::NotReadable { .. });
-        assert_eq!(encode(value).err(), Some(error.clone()).filter(|_| !is_seen_at_the_other_end));
+        let fails_only_on_decode = matches!(error, PayloadError::NotReadable { .. });
+        assert_eq!(encode(value).err(), Some(error.clone()).filter(|_| !fails_only_on_decode));
         let reason = Reason::from(error).to_string();
         assert!(reason.starts_with('`') && reason.contains(type_name::<T>()), "{reason}");
     }
 
     #[test]
-    fn what_needs_names_is_refused_with_the_type_and_the_attribute() {
-        refused(&Sparse { title: None, number: 1 }, &["`Sparse`", "`title`", "skip_serializing_if"]);
-        refused(
+    fn unsupported_types_are_rejected_with_type_and_attribute() {
+        assert_rejected(&Sparse { title: None, number: 1 }, &["`Sparse`", "`title`", "skip_serializing_if"]);
+        assert_rejected(
             &Some(vec![Sparser::Fields { list: vec![] }]),
             &["`Fields`", "`list`", "skip_serializing_if"],
         );
-        refused(&Flat { inner: BTreeMap::new() }, &["flatten"]);
-        refused(&vec![Either::Number(1)], &["untagged"]);
-        refused(&Either::Text("a".to_owned()), &["untagged"]);
-        refused(&Tagged::Number { value: 1 }, &["tag ="]);
+        assert_rejected(&Flat { inner: BTreeMap::new() }, &["flatten"]);
+        assert_rejected(&vec![Either::Number(1)], &["untagged"]);
+        assert_rejected(&Either::Text("a".to_owned()), &["untagged"]);
+        assert_rejected(&Tagged::Number { value: 1 }, &["tag ="]);
         assert!(encode(&Sparse { title: Some(1), number: 1 }).is_ok());
     }
 
     #[test]
-    fn what_is_too_large_says_so_in_bytes() {
+    fn oversized_value_reports_its_size() {
         let bytes = u64::try_from(PAYLOAD_BYTES_MAX).unwrap() + 3;
         let error = encode(&"a".repeat(PAYLOAD_BYTES_MAX)).unwrap_err();
         assert!(error.to_string().contains("send them as a transfer"), "{error}");
@@ -291,7 +291,7 @@ mod tests {
 
     /// A caller may have only a stub for a type that only the worker deserializes.
     #[test]
-    fn a_type_that_only_the_other_end_reads_is_sent() {
+    fn type_that_only_receiver_can_decode_is_sent() {
         struct Stub;
         impl Serialize for Stub {
             fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {

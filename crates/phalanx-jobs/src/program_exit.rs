@@ -69,7 +69,7 @@ impl ProgramExit {
     }
 
     /// Formats the exit for a task's status text. Other nodes parse this format, so it must not change.
-    pub(crate) fn words(self) -> String {
+    pub(crate) fn to_status_text(self) -> String {
         match (self, self.signal_name()) {
             (Self::Code(code), _) => format!("{EXITED}{code}"),
             (Self::Signal(_), Some(name)) => format!("{KILLED}{name}"),
@@ -78,12 +78,12 @@ impl ProgramExit {
     }
 
     /// Parses an exit from a status text, ignoring any reason in parentheses after it.
-    pub(crate) fn from_words(words: &str) -> Option<Self> {
-        let words = words.split_once(" (").map_or(words, |(exit, _)| exit);
-        if let Some(code) = words.strip_prefix(EXITED) {
+    pub(crate) fn from_status_text(text: &str) -> Option<Self> {
+        let text = text.split_once(" (").map_or(text, |(exit, _)| exit);
+        if let Some(code) = text.strip_prefix(EXITED) {
             return code.parse().ok().map(Self::Code);
         }
-        let signal = words.strip_prefix(KILLED)?;
+        let signal = text.strip_prefix(KILLED)?;
         let number = match signal.strip_prefix("signal ") {
             Some(number) => number.parse().ok(),
             None => SIGNALS.iter().position(|name| *name == signal).and_then(|at| i32::try_from(at + 1).ok()),

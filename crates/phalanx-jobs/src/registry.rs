@@ -21,10 +21,10 @@ use serde::Serialize;
 pub(crate) use crate::class::BUILTIN_PREFIX;
 use crate::class::{CLASS_NAME_BYTES_MAX, JOB_CLASSES_MAX, JobClass};
 use crate::codec;
-use crate::context::{FromUser, Refusal, RequestContext, TaskContext, TaskLife, ToTask};
+use crate::context::{FromUser, Refusal, RequestContext, TaskContext, TaskShared, ToTask};
 use crate::handler::{EventContext, EventHandler, JobHandler, Kept};
 use crate::outcome::{Outcome, Reason, TaskEnd, panic_text};
-use crate::shelf::Shelf;
+use crate::pinned_input::Shelf;
 use crate::spans::EventScopes;
 use crate::transfer::{OutgoingTransfer, Transfer};
 use crate::wire::{CHECKPOINT_BYTES_MAX, ClassId, EventBody, Instance, OnDisconnect, TaskId};
@@ -147,7 +147,7 @@ pub(crate) struct TaskParts {
     pub(crate) outgoing: Receiver<OutgoingTransfer>,
     pub(crate) answers: Sender<FromUser>,
     pub(crate) spawn: Arc<dyn Spawn>,
-    pub(crate) life: TaskLife,
+    pub(crate) life: TaskShared,
     pub(crate) data: Option<PathBuf>,
 }
 
@@ -180,7 +180,7 @@ struct Job<C, H> {
 }
 
 /// How a handler's future finished.
-enum Ran<T> {
+enum HandlerResult<T> {
     Returned(T),
     Refused,
     Panicked(Reason),
@@ -191,11 +191,13 @@ fn poll_handler<T>(
     handler: Pin<&mut impl Future<Output = std::thread::Result<T>>>,
     cx: &mut Context<'_>,
     refusal: &Refusal,
-) -> Poll<Ran<T>> {
+) -> Poll<HandlerResult<T>> {
     match handler.poll(cx) {
-        Poll::Ready(Ok(value)) => Poll::Ready(Ran::Returned(value)),
-        Poll::Ready(Err(panic)) => Poll::Ready(Ran::Panicked(Reason::Panicked(panic_text(panic.as_ref())))),
-        Poll::Pending if refusal.is_set() => Poll::Ready(Ran::Refused),
+        Poll::Ready(Ok(value)) => Poll::Ready(HandlerResult::Returned(value)),
+        Poll::Ready(Err(panic)) => {
+            Poll::Ready(HandlerResult::Panicked(Reason::Panicked(panic_text(panic.as_ref()))))
+        }
+        Poll::Pending if refusal.is_set() => Poll::Ready(HandlerResult::Refused),
         Poll::Pending => Poll::Pending,
     }
 }
@@ -208,7 +210,7 @@ impl<C: JobClass, H: JobHandler<C>> AnyJob for Job<C, H> {
     fn request(&self, cx: RequestContext, body: Bytes, answers: Sender<FromUser>) -> Work {
         let handler = self.handler.clone();
         Box::pin(async move {
-            let (call, life) = (cx.call.clone(), cx.life.clone());
+            let (call, life) = (cx.call.clone(), cx.shared.clone());
             // Create the handler's future lazily so that it reuses the space of its arguments. The enclosing
             // future is moved several times per request, so its size matters.
             let handling = lazy(|_| match codec::decode(&body) {
@@ -220,10 +222,14 @@ impl<C: JobClass, H: JobHandler<C>> AnyJob for Job<C, H> {
                 life.unless_cancelled(|cx| life.run(|| poll_handler(handling.as_mut(), cx, &life.refusal)));
             let outcome = match ended.await {
                 None => return,
-                Some(Ran::Returned(Ok(Ok(reply)))) => codec::encode_told(&reply).map(Outcome::Done),
-                Some(Ran::Returned(Ok(Err(error)))) => codec::encode_told(&error).map(Outcome::Failed),
-                Some(Ran::Refused) => Err(life.refusal.reason()),
-                Some(Ran::Returned(Err(reason)) | Ran::Panicked(reason)) => Err(reason),
+                Some(HandlerResult::Returned(Ok(Ok(reply)))) => {
+                    codec::encode_from_worker(&reply).map(Outcome::Done)
+                }
+                Some(HandlerResult::Returned(Ok(Err(error)))) => {
+                    codec::encode_from_worker(&error).map(Outcome::Failed)
+                }
+                Some(HandlerResult::Refused) => Err(life.refusal.reason()),
+                Some(HandlerResult::Returned(Err(reason)) | HandlerResult::Panicked(reason)) => Err(reason),
             };
             let outcome = outcome.unwrap_or_else(Outcome::Aborted);
             life.end(&outcome);
@@ -250,19 +256,19 @@ impl<C: JobClass, H: JobHandler<C>> AnyJob for Job<C, H> {
                 signals: parts.signals,
                 transfers: parts.transfers,
                 outgoing: parts.outgoing,
-                answers: parts.answers,
+                to_driver: parts.answers,
                 refusal: refusal.clone(),
                 spawn: parts.spawn,
-                life: parts.life,
+                shared: parts.life,
                 data: parts.data,
                 class: PhantomData,
             };
             let mut running = pin!(AssertUnwindSafe(async { handler.task(cx, task).await }).catch_unwind());
             let end = match life.run_all(poll_fn(|cx| poll_handler(running.as_mut(), cx, &refusal))).await {
-                Ran::Returned(Ok(output)) => codec::encode_told(&output).map(TaskEnd::Done),
-                Ran::Returned(Err(error)) => codec::encode_told(&error).map(TaskEnd::Failed),
-                Ran::Refused => Err(refusal.reason()),
-                Ran::Panicked(reason) => Err(reason),
+                HandlerResult::Returned(Ok(output)) => codec::encode_from_worker(&output).map(TaskEnd::Done),
+                HandlerResult::Returned(Err(error)) => codec::encode_from_worker(&error).map(TaskEnd::Failed),
+                HandlerResult::Refused => Err(refusal.reason()),
+                HandlerResult::Panicked(reason) => Err(reason),
             };
             end.unwrap_or_else(TaskEnd::Aborted)
         }
@@ -280,8 +286,8 @@ impl<C: JobClass, H: JobHandler<C>> AnyJob for Job<C, H> {
     fn kept(&self) -> BoxFuture<'static, Vec<AnyKept>> {
         let handler = self.handler.clone();
         async move {
-            let named = match AssertUnwindSafe(async { handler.kept().await }).catch_unwind().await {
-                Ok(named) => named,
+            let kept_tasks = match AssertUnwindSafe(async { handler.kept().await }).catch_unwind().await {
+                Ok(kept_tasks) => kept_tasks,
                 Err(panic) => {
                     let panic = panic_text(panic.as_ref());
                     tracing::error!(class = C::NAME, panic, "a handler panicked while listing its kept tasks; they are lost");
@@ -296,7 +302,7 @@ impl<C: JobClass, H: JobHandler<C>> AnyJob for Job<C, H> {
                 let class = codec::class_id::<C>();
                 Some(AnyKept { id, class, on_disconnect, instance, body: body.ok()? })
             };
-            named.into_iter().filter_map(erase).collect()
+            kept_tasks.into_iter().filter_map(erase).collect()
         }
         .boxed()
     }
@@ -330,7 +336,7 @@ struct Events<C, H> {
 }
 
 impl<C: JobClass, H: EventHandler<C>> Events<C, H> {
-    async fn one(handler: &H, cx: &EventContext, state: &mut H::State, body: EventBody) {
+    async fn handle_entry(handler: &H, cx: &EventContext, state: &mut H::State, body: EventBody) {
         match body {
             EventBody::Emitted(body) => match codec::decode(&body) {
                 Ok(event) => handler.event(cx, state, event).await,
@@ -382,9 +388,10 @@ impl<C: JobClass, H: EventHandler<C>> AnyEvents for Events<C, H> {
             let mut state = state.downcast::<H::State>().unwrap_or_default();
             for (sequence, body) in entries {
                 cx.sequence = sequence;
-                let one = AssertUnwindSafe(Self::one(&handler, &cx, &mut state, body)).catch_unwind();
-                let about = (sequence, &cx.worker, &cx.task);
-                if let Err(panic) = EventScopes::run_all(scopes.as_ref(), about, one).await {
+                let handling =
+                    AssertUnwindSafe(Self::handle_entry(&handler, &cx, &mut state, body)).catch_unwind();
+                let event_id = (sequence, &cx.worker, &cx.task);
+                if let Err(panic) = EventScopes::instrument(scopes.as_ref(), event_id, handling).await {
                     tracing::error!(
                         class = C::NAME, task = %cx.task, sequence, panic = panic_text(panic.as_ref()),
                         "an event handler panicked: the event counts as handled"

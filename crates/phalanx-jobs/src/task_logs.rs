@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::outcome::shortened_to;
+use crate::outcome::truncate_to;
 use crate::wire::TaskId;
 
 /// The maximum number of log lines kept for one task.
@@ -23,7 +23,7 @@ const LINE_OVERHEAD_BYTES: usize = 32;
 
 /// Splits `text` into lines and returns the last `LOG_LINES_MAX` of them, each truncated to the length limit.
 pub(crate) fn lines_of(text: &str) -> Vec<String> {
-    let lines = text.lines().rev().take(LOG_LINES_MAX).map(|line| shortened_to(line, LOG_LINE_BYTES_MAX));
+    let lines = text.lines().rev().take(LOG_LINES_MAX).map(|line| truncate_to(line, LOG_LINE_BYTES_MAX));
     let mut lines: Vec<String> = lines.collect();
     lines.reverse();
     lines
@@ -80,7 +80,7 @@ impl TaskLogs {
             }
         }
         while self.bytes > self.bytes_max {
-            self.give_way();
+            self.evict();
         }
     }
 
@@ -114,7 +114,7 @@ impl TaskLogs {
 
     /// Frees space by dropping all lines of the earliest finished task. If there is none, drops the older
     /// half of the largest log, so that the search for it is rarely repeated.
-    fn give_way(&mut self) {
+    fn evict(&mut self) {
         if let Some(oldest) = self.ended.pop_front() {
             return self.remove(&oldest);
         }
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_lines_are_kept_and_long_ones_are_cut() {
+    fn last_lines_are_kept_and_long_lines_truncated() {
         let mut logs = TaskLogs::default();
         for number in 0..60 {
             logs.push(&task(1), &format!("line {number}"));
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn ended_tasks_give_way_before_those_that_run() {
+    fn finished_tasks_are_evicted_before_running_ones() {
         let mut logs = TaskLogs::default();
         let line = "x".repeat(LOG_LINE_BYTES_MAX);
         let fill = |logs: &mut TaskLogs, number: u64| {
@@ -179,7 +179,7 @@ mod tests {
         /// For any sequence of logging, ending and forgetting, the byte count is accurate and no limit is
         /// exceeded.
         #[test]
-        fn the_bytes_are_bounded(steps in prop::collection::vec((0u64..12, 0usize..1_200, 0u8..12), 1..60)) {
+        fn total_size_is_bounded(steps in prop::collection::vec((0u64..12, 0usize..1_200, 0u8..12), 1..60)) {
             let bytes_max = 40_000;
             let mut logs = TaskLogs::new(bytes_max);
             let (mut ended, mut next) = (VecDeque::new(), 1_000);

@@ -8,7 +8,7 @@ use async_channel::{Receiver, Sender};
 use bytes::Bytes;
 
 use crate::outcome::Reason;
-use crate::outcome::shortened;
+use crate::outcome::truncate_reason;
 use crate::wire::{CHUNK_BYTES_MAX, Receipt, TransferId};
 
 /// The maximum number of chunks queued for a task or for the link. At 256 KiB each this is 2 MiB per
@@ -47,7 +47,7 @@ impl From<TransferError> for String {
 
 /// An item that the driver queues for the task on an incoming transfer.
 #[derive(Debug)]
-pub(crate) enum Piece {
+pub(crate) enum IncomingItem {
     Chunk(Bytes),
     /// All data has arrived and the hash matches. The task signals the channel when it reads this, and the
     /// sender then gets its receipt.
@@ -59,15 +59,15 @@ pub(crate) enum Piece {
 #[derive(Debug)]
 pub struct Transfer {
     id: TransferId,
-    pieces: Receiver<Piece>,
+    items: Receiver<IncomingItem>,
     receipt: Option<Receipt>,
-    over: bool,
+    is_finished: bool,
 }
 
 impl Transfer {
-    pub(crate) fn new(id: TransferId) -> (Sender<Piece>, Self) {
-        let (sender, pieces) = async_channel::bounded(CHUNKS_WAITING_MAX);
-        (sender, Self { id, pieces, receipt: None, over: false })
+    pub(crate) fn new(id: TransferId) -> (Sender<IncomingItem>, Self) {
+        let (sender, items) = async_channel::bounded(CHUNKS_WAITING_MAX);
+        (sender, Self { id, items, receipt: None, is_finished: false })
     }
 
     /// Returns the transfer's ID, which is unique for its sender and this task.
@@ -84,24 +84,24 @@ impl Transfer {
     /// Returns a [`TransferError`] once if the transfer fails. The chunks received so far are then
     /// incomplete.
     pub async fn next(&mut self) -> Option<Result<Bytes, TransferError>> {
-        if self.over {
+        if self.is_finished {
             return None;
         }
-        match self.pieces.recv().await {
-            Ok(Piece::Chunk(bytes)) => Some(Ok(bytes)),
-            Ok(Piece::End(receipt, seen)) => {
-                self.over = true;
+        match self.items.recv().await {
+            Ok(IncomingItem::Chunk(bytes)) => Some(Ok(bytes)),
+            Ok(IncomingItem::End(receipt, seen)) => {
+                self.is_finished = true;
                 self.receipt = Some(receipt);
                 // A send error means that the sender is gone and needs no confirmation.
                 let _ = seen.try_send(());
                 None
             }
-            Ok(Piece::Failed(error)) => {
-                self.over = true;
+            Ok(IncomingItem::Failed(error)) => {
+                self.is_finished = true;
                 Some(Err(error))
             }
             Err(_) => {
-                self.over = true;
+                self.is_finished = true;
                 Some(Err(TransferError::LinkLost))
             }
         }
@@ -116,7 +116,7 @@ impl Transfer {
 
 /// An item that a task queues for the driver on an outgoing transfer.
 #[derive(Debug)]
-pub(crate) enum Leaving {
+pub(crate) enum OutgoingItem {
     Chunk(Bytes),
     End,
     Failed(String),
@@ -125,7 +125,7 @@ pub(crate) enum Leaving {
 /// The driver's end of a transfer from a task.
 #[derive(Debug)]
 pub(crate) struct Outflow {
-    pub(crate) leaving: Receiver<Leaving>,
+    pub(crate) items: Receiver<OutgoingItem>,
     pub(crate) ended: Sender<Result<Receipt, TransferError>>,
 }
 
@@ -135,17 +135,17 @@ pub(crate) struct Outflow {
 pub struct OutgoingTransfer {
     id: TransferId,
     note: Bytes,
-    leaving: Sender<Leaving>,
+    items: Sender<OutgoingItem>,
     ended: Receiver<Result<Receipt, TransferError>>,
     error: Option<TransferError>,
 }
 
 impl OutgoingTransfer {
     pub(crate) fn new(id: TransferId, note: Bytes) -> (Outflow, Self) {
-        let (leaving, leaving_receiver) = async_channel::bounded(CHUNKS_WAITING_MAX);
+        let (items, items_receiver) = async_channel::bounded(CHUNKS_WAITING_MAX);
         let (ended, ended_receiver) = async_channel::bounded(1);
-        let outflow = Outflow { leaving: leaving_receiver, ended };
-        (outflow, Self { id, note, leaving, ended: ended_receiver, error: None })
+        let outflow = Outflow { items: items_receiver, ended };
+        (outflow, Self { id, note, items, ended: ended_receiver, error: None })
     }
 
     /// Returns the transfer's ID, which is unique for its caller and this task.
@@ -169,8 +169,8 @@ impl OutgoingTransfer {
     pub async fn send(&mut self, mut bytes: Bytes) -> Result<(), TransferError> {
         while !bytes.is_empty() {
             let piece = bytes.split_to(bytes.len().min(CHUNK_BYTES_MAX));
-            if self.leaving.send(Leaving::Chunk(piece)).await.is_err() {
-                return Err(self.why().await);
+            if self.items.send(OutgoingItem::Chunk(piece)).await.is_err() {
+                return Err(self.failure().await);
             }
         }
         Ok(())
@@ -183,11 +183,11 @@ impl OutgoingTransfer {
     ///
     /// Returns a [`TransferError`] if the reader did not receive all the data.
     pub async fn finish(mut self) -> Result<Receipt, TransferError> {
-        let said = self.leaving.send(Leaving::End).await;
+        let sent = self.items.send(OutgoingItem::End).await;
         match self.ended.recv().await {
-            Ok(Ok(receipt)) if said.is_ok() => Ok(receipt),
+            Ok(Ok(receipt)) if sent.is_ok() => Ok(receipt),
             Ok(Err(error)) => Err(error),
-            Ok(Ok(_)) | Err(_) => Err(self.why().await),
+            Ok(Ok(_)) | Err(_) => Err(self.failure().await),
         }
     }
 
@@ -195,14 +195,14 @@ impl OutgoingTransfer {
     /// if necessary.
     pub async fn fail(self, why: &str) {
         // A send error means that the reader is gone and needs no reason.
-        let _ = self.leaving.send(Leaving::Failed(shortened(why))).await;
+        let _ = self.items.send(OutgoingItem::Failed(truncate_reason(why))).await;
     }
 
     /// Returns the error that ended the transfer.
-    async fn why(&mut self) -> TransferError {
+    async fn failure(&mut self) -> TransferError {
         if self.error.is_none() {
-            let said = self.ended.recv().await;
-            self.error = said.ok().and_then(Result::err);
+            let result = self.ended.recv().await;
+            self.error = result.ok().and_then(Result::err);
         }
         self.error.clone().unwrap_or(TransferError::LinkLost)
     }

@@ -119,7 +119,7 @@ impl Network {
         }
         let events: Vec<MemberEvent> = std::iter::from_fn(|| core.poll_event()).collect();
         for event in events {
-            self.tell(node, &event);
+            self.print_event(node, &event);
             // Connect to each new member, as a real node would.
             if let MemberEvent::Joined(member) = event {
                 self.link(node, &member.boot.node);
@@ -127,8 +127,8 @@ impl Network {
         }
     }
 
-    fn tell(&self, node: &NodeId, event: &MemberEvent) {
-        let news = match event {
+    fn print_event(&self, node: &NodeId, event: &MemberEvent) {
+        let description = match event {
             MemberEvent::Joined(member) => format!("sees {} join", member.boot.node),
             MemberEvent::Up(boot) => format!("sees that {} is up", boot.node),
             MemberEvent::Suspect(boot) => format!("suspects {}", boot.node),
@@ -141,7 +141,7 @@ impl Network {
             MemberEvent::Updated(version) => format!("has roster version {}", version.0),
             MemberEvent::Missed(count) => format!("missed {count} events"),
         };
-        println!("{} {node:>5} {news}", self.clock());
+        println!("{} {node:>5} {description}", self.clock());
     }
 
     fn clock(&self) -> String {

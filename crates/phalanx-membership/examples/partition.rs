@@ -20,7 +20,7 @@ const LARGER: usize = 4;
 /// The latency of every message.
 const LATENCY: Duration = Duration::from_millis(2);
 /// The interval at which the views are sampled.
-const LOOK: Duration = Duration::from_millis(100);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
 struct Network {
     start: Instant,
@@ -31,7 +31,7 @@ struct Network {
     sent: u64,
     split: bool,
     /// The last line of views that was printed.
-    picture: String,
+    views: String,
 }
 
 fn main() -> Result<(), Failure> {
@@ -43,19 +43,19 @@ fn main() -> Result<(), Failure> {
     let mut network = Network::new(seed)?;
     network.run_for(Duration::from_secs(8));
     network.cut();
-    network.say(&format!(
+    network.print_line(&format!(
         "the network splits: {} | {}",
         NAMES[..LARGER].join(" "),
         NAMES[LARGER..].join(" ")
     ));
     network.run_for(Duration::from_secs(45));
     network.heal();
-    network.say("the network heals");
+    network.print_line("the network heals");
     let healed = network.now;
     while !network.agrees() && network.now - healed < Duration::from_secs(60) {
-        network.run_for(LOOK);
+        network.run_for(SAMPLE_INTERVAL);
     }
-    network.say(&format!("all agree again after {:.1} s", (network.now - healed).as_secs_f64()));
+    network.print_line(&format!("all agree again after {:.1} s", (network.now - healed).as_secs_f64()));
     for (node, core) in &network.nodes {
         let counters = core.counters();
         println!(
@@ -79,7 +79,7 @@ impl Network {
             in_flight: BTreeMap::new(),
             sent: 0,
             split: false,
-            picture: String::new(),
+            views: String::new(),
         };
         for (at, name) in NAMES.into_iter().enumerate() {
             let boot = Boot { node: NodeId::new(name)?, generation: Generation::from_u64(1) };
@@ -140,8 +140,8 @@ impl Network {
     fn run_for(&mut self, span: Duration) {
         let end = self.now + span;
         while self.now < end {
-            let look_at = end.min(self.now + LOOK);
-            while self.step(look_at) {}
+            let sample_at = end.min(self.now + SAMPLE_INTERVAL);
+            while self.step(sample_at) {}
             self.show();
         }
     }
@@ -180,7 +180,7 @@ impl Network {
             Channel::Sync => core.handle_sync(self.now, &from, &message.payload).err().map(Failure::from),
         };
         if let Some(refused) = refused {
-            self.say(&format!("{} rejects a message from {from}: {refused}", message.to));
+            self.print_line(&format!("{} rejects a message from {from}: {refused}", message.to));
         }
         self.take_outputs(&message.to);
     }
@@ -197,8 +197,8 @@ impl Network {
         }
         for event in events {
             match event {
-                MemberEvent::PartitionOccurred => self.say(&format!("{node} has lost the majority")),
-                MemberEvent::PartitionHealed => self.say(&format!("{node} has the majority again")),
+                MemberEvent::PartitionOccurred => self.print_line(&format!("{node} has lost the majority")),
+                MemberEvent::PartitionHealed => self.print_line(&format!("{node} has the majority again")),
                 // Connect to each new member, as a real node would.
                 MemberEvent::Joined(member) if !self.is_cut(node, &member.boot.node) => {
                     self.link(node, &member.boot.node);
@@ -229,15 +229,15 @@ impl Network {
             let seen: String = self.nodes.keys().map(|node| letter(core, node)).collect();
             format!("{seen}{}", if core.has_majority() { '*' } else { ' ' })
         };
-        let picture: Vec<String> = self.nodes.values().map(row).collect();
-        let picture = picture.join("  ");
-        if picture != self.picture {
-            self.say(&picture);
-            self.picture = picture;
+        let views: Vec<String> = self.nodes.values().map(row).collect();
+        let views = views.join("  ");
+        if views != self.views {
+            self.print_line(&views);
+            self.views = views;
         }
     }
 
-    fn say(&self, line: &str) {
+    fn print_line(&self, line: &str) {
         println!("{:7.1} s  {line}", (self.now - self.start).as_secs_f64());
     }
 }

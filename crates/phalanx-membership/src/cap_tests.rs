@@ -40,7 +40,7 @@ fn started() -> (Membership, Instant) {
 }
 
 /// Delivers an exchange from the peer `x` to `core`.
-fn hear(
+fn receive(
     core: &mut Membership,
     now: Instant,
     reply_wanted: bool,
@@ -57,79 +57,79 @@ fn names(prefix: &str, count: usize) -> Vec<String> {
 }
 
 #[test]
-fn who_is_down_makes_room_and_who_is_alive_does_not() {
+fn full_member_table_evicts_down_members_but_not_alive_ones() {
     let (mut core, now) = started();
     let dead = names("dead", 100).iter().map(|name| member(name, State::Down)).collect();
-    hear(&mut core, now, false, dead, vec![]).unwrap();
+    receive(&mut core, now, false, dead, vec![]).unwrap();
     let later = now + Duration::from_secs(1);
     let alive: Vec<Member> =
         names("live", MEMBERS_MAX - 1).iter().map(|name| member(name, State::Alive)).collect();
-    hear(&mut core, later, false, alive, vec![]).unwrap();
+    receive(&mut core, later, false, alive, vec![]).unwrap();
     assert_eq!(core.members().len(), MEMBERS_MAX + 1, "the local member is listed too");
     assert!(core.members().iter().all(|member| member.liveness == Liveness::Alive));
     let removed =
         std::iter::from_fn(|| core.poll_event()).filter(|e| matches!(e, MemberEvent::Removed(_))).count();
     assert_eq!(removed, 100);
     let one_more = vec![member("late", State::Alive)];
-    assert_eq!(hear(&mut core, later, false, one_more, vec![]), Err(SyncError::Crowded));
+    assert_eq!(receive(&mut core, later, false, one_more, vec![]), Err(SyncError::Crowded));
     assert_eq!(core.members().len(), MEMBERS_MAX + 1);
     assert_eq!(core.counters().complaints, 0);
 }
 
 #[test]
-fn the_oldest_dead_is_forgotten_first() {
+fn member_down_for_longest_is_evicted_first() {
     let (mut core, mut now) = started();
     for name in names("dead", MEMBERS_MAX - 1) {
-        hear(&mut core, now, false, vec![member(&name, State::Down)], vec![]).unwrap();
+        receive(&mut core, now, false, vec![member(&name, State::Down)], vec![]).unwrap();
         now += Duration::from_millis(1);
     }
-    hear(&mut core, now, false, vec![member("new", State::Alive)], vec![]).unwrap();
+    receive(&mut core, now, false, vec![member("new", State::Alive)], vec![]).unwrap();
     let known = |name: &str| core.members().iter().any(|member| member.boot.node == id(name));
     assert!(!known("dead000") && known("dead001") && known("new"));
 }
 
 #[test]
-fn who_is_down_is_believed_nothing_ill_of_others() {
+fn accusations_from_a_down_member_are_ignored() {
     let (mut core, now) = started();
     let others = || vec![member("y", State::Alive), member("z", State::Alive)];
-    hear(&mut core, now, false, others(), vec![]).unwrap();
-    let of_y = Identity::new(boot("y"), None);
-    for message in Exchange::encode_all(&of_y, 0, false, vec![member("x", State::Down)], []) {
+    receive(&mut core, now, false, others(), vec![]).unwrap();
+    let y = Identity::new(boot("y"), None);
+    for message in Exchange::encode_all(&y, 0, false, vec![member("x", State::Down)], []) {
         core.handle_sync(now, &id("y"), &message).unwrap();
     }
     assert_eq!(core.liveness(&id("x")), Liveness::Down);
-    let verdicts = vec![member("y", State::Down), member("z", State::Suspect)];
-    hear(&mut core, now, false, verdicts, vec![]).unwrap();
+    let accusations = vec![member("y", State::Down), member("z", State::Suspect)];
+    receive(&mut core, now, false, accusations, vec![]).unwrap();
     assert_eq!(["y", "z"].map(|name| core.liveness(&id(name))), [Liveness::Alive; 2]);
 }
 
 #[test]
-fn a_full_roster_refuses_and_counts() {
+fn full_roster_rejects_and_counts_new_records() {
     let (mut core, now) = started();
     let records: Vec<Record> = names("n", ROSTER_NODES_MAX - 1).iter().map(|name| record(name, 1)).collect();
-    hear(&mut core, now, false, vec![], records).unwrap();
-    hear(&mut core, now, false, vec![], vec![record("late", 1)]).unwrap();
+    receive(&mut core, now, false, vec![], records).unwrap();
+    receive(&mut core, now, false, vec![], vec![record("late", 1)]).unwrap();
     assert_eq!(core.roster().entries().len(), ROSTER_NODES_MAX);
     assert_eq!(core.counters().records_refused, 1);
 }
 
 #[test]
-fn an_absurd_version_is_refused_and_the_greatest_is_survived() {
+fn version_above_the_maximum_is_rejected_and_the_maximum_does_not_overflow() {
     let (mut core, now) = started();
-    let absurd = RECORD_VERSION_MAX + 1;
-    let refusal = RecordError::Version { node: id("me"), version: absurd };
+    let too_high = RECORD_VERSION_MAX + 1;
+    let refusal = RecordError::Version { node: id("me"), version: too_high };
     assert_eq!(
-        hear(&mut core, now, false, vec![], vec![record("me", absurd)]),
+        receive(&mut core, now, false, vec![], vec![record("me", too_high)]),
         Err(SyncError::Record(refusal))
     );
-    hear(&mut core, now, false, vec![], vec![record("me", RECORD_VERSION_MAX)]).unwrap();
+    receive(&mut core, now, false, vec![], vec![record("me", RECORD_VERSION_MAX)]).unwrap();
     let full = names("n", ROSTER_NODES_MAX - 1).iter().map(|name| record(name, RECORD_VERSION_MAX)).collect();
-    hear(&mut core, now, false, vec![], full).unwrap();
+    receive(&mut core, now, false, vec![], full).unwrap();
     assert_eq!(core.roster().version().0, RECORD_VERSION_MAX * ROSTER_NODES_MAX as u64);
 }
 
 #[test]
-fn questions_are_answered_once_in_a_second() {
+fn full_replies_are_limited_to_one_per_second() {
     let (mut core, now) = started();
     let syncs = |core: &mut Membership| {
         let transmits = std::iter::from_fn(|| core.poll_transmit());
@@ -137,7 +137,7 @@ fn questions_are_answered_once_in_a_second() {
     };
     let later = now + Duration::from_secs(2);
     for _ in 0..100 {
-        hear(&mut core, later, true, vec![], vec![]).unwrap();
+        receive(&mut core, later, true, vec![], vec![]).unwrap();
     }
     assert_eq!(syncs(&mut core), 1);
     let sender = Identity::new(boot("stranger"), None);
@@ -148,18 +148,18 @@ fn questions_are_answered_once_in_a_second() {
 }
 
 #[test]
-fn what_nobody_sends_stays_within_the_caps() {
+fn unpolled_output_stays_within_its_limits() {
     let (mut core, mut now) = started();
     let addresses: AddressList = ["a-host-with-a-long-name.example:7000"; 12].join(",").parse().unwrap();
     let large = |name: &String| Record { addresses: addresses.clone(), ..record(name, 1) };
-    hear(&mut core, now, false, vec![], names("n", 200).iter().map(large).collect()).unwrap();
+    receive(&mut core, now, false, vec![], names("n", 200).iter().map(large).collect()).unwrap();
     for generation in 2..42 {
         now += Duration::from_millis(1_001);
         let restarted = |name: String| {
             let boot = Boot { node: id(&name), generation: Generation::from_u64(generation) };
             Member::alive(Identity::new(boot, None))
         };
-        hear(&mut core, now, true, names("m", 50).into_iter().map(restarted).collect(), vec![]).unwrap();
+        receive(&mut core, now, true, names("m", 50).into_iter().map(restarted).collect(), vec![]).unwrap();
         core.handle_timeout(now);
     }
     let waiting: usize =
@@ -170,7 +170,7 @@ fn what_nobody_sends_stays_within_the_caps() {
 }
 
 #[test]
-fn who_has_been_fed_calls_no_more() {
+fn announcements_stop_after_a_feed() {
     let mut cluster = Cluster::new(Config::lan(), 2);
     ["a", "b", "c"].iter().for_each(|name| cluster.start(name, 1));
     ["b", "c"].iter().for_each(|name| cluster.link("a", name));
@@ -184,7 +184,7 @@ fn who_has_been_fed_calls_no_more() {
 }
 
 #[test]
-fn the_dead_are_forgotten_and_nobody_reminds_the_others() {
+fn forgotten_members_are_not_gossiped_back() {
     let forget_down_after = Duration::from_secs(300);
     let mut cluster = Cluster::new(Config { forget_down_after, ..Config::lan() }, 3);
     ["a", "b", "c", "d"].iter().for_each(|name| cluster.start(name, 1));
@@ -196,12 +196,12 @@ fn the_dead_are_forgotten_and_nobody_reminds_the_others() {
     cluster.start("e", 1);
     cluster.link("a", "e");
     cluster.run_for(Duration::from_secs(900));
-    let removals = |observer: NodeId| {
-        let of_observer = cluster.log.iter().filter(|(_, node, _)| *node == observer);
-        of_observer.filter(|(.., event)| *event == MemberEvent::Removed(boot("d"))).count()
+    let removed_events = |observer: NodeId| {
+        let observed = cluster.log.iter().filter(|(_, node, _)| *node == observer);
+        observed.filter(|(.., event)| *event == MemberEvent::Removed(boot("d"))).count()
     };
     for observer in ["a", "b", "c", "e"] {
-        assert_eq!(removals(id(observer)), 1, "{observer}");
+        assert_eq!(removed_events(id(observer)), 1, "{observer}");
     }
     assert_eq!(cluster.core("a").liveness(&id("d")), Liveness::Down, "the node must still be in the roster");
 }

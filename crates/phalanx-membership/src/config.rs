@@ -201,13 +201,13 @@ impl Config {
 
     /// Returns how late a timer may fire before the node assumes that it was suspended. It then draws no
     /// conclusions from overdue probes, whose acks may be waiting unread.
-    pub(crate) fn pause_min(&self) -> Duration {
+    pub(crate) fn timer_lateness_max(&self) -> Duration {
         self.probe_period
     }
 
     /// Returns foca's configuration for a cluster of `size` nodes, with the suspicion timeout scaled by
     /// `multiplier`.
-    pub(crate) fn for_detector(&self, size: usize, patience: u32) -> foca::Config {
+    pub(crate) fn for_detector(&self, size: usize, multiplier: u32) -> foca::Config {
         let periodic =
             |frequency, count| Some(foca::PeriodicParams { frequency, num_members: at_least_one(count) });
         foca::Config {
@@ -215,7 +215,7 @@ impl Config {
             probe_rtt: self.probe_rtt,
             num_indirect_probes: at_least_one(self.indirect_probes),
             max_transmissions: transmissions(size),
-            suspect_to_down_after: self.suspicion_at(size) * patience,
+            suspect_to_down_after: self.suspicion_at(size) * multiplier,
             remove_down_after: Some(self.forget_down_after),
             max_packet_size: at_least_one(DATAGRAM_BYTES_MAX - DATAGRAM_ENVELOPE_BYTES),
             notify_down_members: true,
@@ -248,26 +248,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn presets_work() {
+    fn presets_are_valid() {
         for preset in [Config::lan(), Config::wan(), Config::local()] {
             assert_eq!(preset.check(), Ok(()));
         }
     }
 
     #[test]
-    fn refusals_name_the_field() {
+    fn errors_name_the_field() {
         let zero = Config { gone_after: Duration::ZERO, ..Config::lan() };
         assert_eq!(zero.check(), Err(ConfigError::ZeroDuration { field: "gone_after" }));
         let endless = Config { suspicion: Duration::MAX, ..Config::lan() };
         assert_eq!(endless.check(), Err(ConfigError::TooLong { field: "suspicion" }));
-        let silent = Config { gossip_fanout: 0, ..Config::lan() };
-        assert_eq!(silent.check(), Err(ConfigError::Fanout { field: "gossip_fanout" }));
+        let no_fanout = Config { gossip_fanout: 0, ..Config::lan() };
+        assert_eq!(no_fanout.check(), Err(ConfigError::Fanout { field: "gossip_fanout" }));
         let slow = Config { probe_rtt: Duration::from_millis(500), ..Config::lan() };
         assert_eq!(slow.check(), Err(ConfigError::RoundTrip));
     }
 
     #[test]
-    fn a_larger_cluster_waits_longer_and_tells_more_often() {
+    fn suspicion_timeout_and_retransmit_limit_grow_with_the_cluster() {
         assert_eq!(Config::lan().suspicion_at(3), Duration::from_secs(4));
         assert_eq!(Config::lan().suspicion_at(10), Duration::from_secs(4));
         assert_eq!(Config::lan().suspicion_at(40), Duration::from_millis(4_400));

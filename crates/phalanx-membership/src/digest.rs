@@ -83,19 +83,20 @@ mod tests {
     }
 
     #[test]
-    fn both_ends_of_a_pair_that_agrees_have_the_same_digest() {
+    fn nodes_that_agree_have_the_same_digest() {
         let (a, b) = (identity("a", 1), identity("b", 1));
         let records = [record("a", 3), record("b", 4)];
-        let of_a = Digest::of(&a, [&Member::new(b.clone(), 7, State::Suspect)].into_iter(), records.iter());
-        let of_b = Digest::of(&b, [&Member::alive(a.clone())].into_iter(), records.iter().rev());
-        assert_eq!(of_a, of_b, "order, incarnation and suspicion must not affect the digest");
+        let digest_a =
+            Digest::of(&a, [&Member::new(b.clone(), 7, State::Suspect)].into_iter(), records.iter());
+        let digest_b = Digest::of(&b, [&Member::alive(a.clone())].into_iter(), records.iter().rev());
+        assert_eq!(digest_a, digest_b, "order, incarnation and suspicion must not affect the digest");
         let down = Digest::of(&b, [&Member::down(a)].into_iter(), records.iter());
-        assert_ne!(of_b.members, down.members);
-        assert_eq!(of_b.roster, down.roster);
+        assert_ne!(digest_b.members, down.members);
+        assert_eq!(digest_b.roster, down.roster);
     }
 
     #[test]
-    fn a_restart_and_a_new_version_show() {
+    fn restart_and_new_record_version_change_the_digest() {
         let digest = |generation, version| {
             Digest::of(&identity("a", generation), std::iter::empty(), [record("a", version)].iter())
         };

@@ -42,23 +42,23 @@ pub enum MemberEvent {
 /// The bounded queue of events that have not been polled.
 #[derive(Debug, Default)]
 pub(crate) struct EventQueue {
-    waiting: VecDeque<MemberEvent>,
+    queue: VecDeque<MemberEvent>,
     /// The number of events dropped since the last poll. They were older than all queued events.
     missed: u64,
 }
 
 impl EventQueue {
     pub(crate) fn push(&mut self, event: MemberEvent) {
-        if self.waiting.len() >= EVENTS_MAX {
-            self.waiting.pop_front();
+        if self.queue.len() >= EVENTS_MAX {
+            self.queue.pop_front();
             self.missed += 1;
         }
-        self.waiting.push_back(event);
+        self.queue.push_back(event);
     }
 
     pub(crate) fn pop(&mut self) -> Option<MemberEvent> {
         match std::mem::take(&mut self.missed) {
-            0 => self.waiting.pop_front(),
+            0 => self.queue.pop_front(),
             missed => Some(MemberEvent::Missed(missed)),
         }
     }

@@ -11,10 +11,10 @@
 const MULTIPLIER_MAX: u32 = 8;
 /// The number of consecutive missed probes at which the node considers itself isolated, without having to
 /// declare each member down first.
-const MISSES_OF_THE_ISOLATED: u32 = 5;
+const ISOLATED_AFTER_MISSES: u32 = 5;
 /// The number of consecutive missed probes at which the node starts to check for isolation. This is rare at
 /// any tolerable loss rate, and leaves three probe periods for the check.
-const MISSES_OF_THE_UNCERTAIN: u32 = 2;
+const UNCERTAIN_AFTER_MISSES: u32 = 2;
 
 /// The node's local health: an estimate of how reliable its own probe results are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -32,13 +32,13 @@ impl LocalHealth {
     }
 
     /// Records a reply other than a probe ack, which also shows that this node's messages get through.
-    pub(crate) fn was_heard(&mut self) {
+    pub(crate) fn record_reply(&mut self) {
         self.misses = 0;
     }
 
     /// Returns whether enough probes were missed that the node should check whether it is isolated.
     pub(crate) fn is_uncertain(self) -> bool {
-        self.misses >= MISSES_OF_THE_UNCERTAIN
+        self.misses >= UNCERTAIN_AFTER_MISSES
     }
 
     pub(crate) fn probe_missed(&mut self) {
@@ -46,7 +46,7 @@ impl LocalHealth {
     }
 
     /// Records that a member refuted a suspicion that this node raised.
-    pub(crate) fn was_wrong(&mut self) {
+    pub(crate) fn record_refutation(&mut self) {
         self.score = (self.score + 1).min(MULTIPLIER_MAX - 1);
         // The refutation shows that this node's messages get through. An isolated node waits for a direct
         // reply instead, which also resets its other suspicions.
@@ -56,7 +56,7 @@ impl LocalHealth {
     }
 
     /// Returns the health after a detector restart: the score is reset, and the missed probes are kept.
-    pub(crate) fn begun_anew(self) -> Self {
+    pub(crate) fn after_restart(self) -> Self {
         Self { score: 0, ..self }
     }
 
@@ -67,7 +67,7 @@ impl LocalHealth {
 
     /// Returns whether this node's messages seem to reach no member.
     pub(crate) fn is_isolated(self) -> bool {
-        self.misses >= MISSES_OF_THE_ISOLATED
+        self.misses >= ISOLATED_AFTER_MISSES
     }
 }
 
@@ -77,29 +77,29 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn only_a_doubt_that_was_wrong_makes_patient() {
+    fn only_refuted_suspicions_raise_the_multiplier() {
         let mut health = LocalHealth::default();
         (0..9).for_each(|_| health.probe_missed());
         assert_eq!(health.multiplier(), 1);
-        (0..9).for_each(|_| health.was_wrong());
+        (0..9).for_each(|_| health.record_refutation());
         assert_eq!(health.multiplier(), MULTIPLIER_MAX);
         health.probe_answered();
         assert_eq!(health.multiplier(), MULTIPLIER_MAX - 1);
     }
 
     #[test]
-    fn who_is_heard_is_not_isolated() {
+    fn any_reply_resets_the_missed_probes() {
         let mut health = LocalHealth::default();
         (0..4).for_each(|_| health.probe_missed());
         assert!(health.is_uncertain());
-        health.was_heard();
+        health.record_reply();
         assert!(!health.is_uncertain());
         health.probe_missed();
         assert!(!health.is_isolated());
     }
 
     #[test]
-    fn five_in_a_row_are_isolation_and_one_answer_ends_it() {
+    fn five_missed_probes_mean_isolation_until_one_is_answered() {
         let mut health = LocalHealth::default();
         (0..5).for_each(|_| health.probe_missed());
         assert!(health.is_isolated());
@@ -109,13 +109,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_multiplier_stays_in_range_and_heals(probes in proptest::collection::vec(0..3_u8, 0..64)) {
+        fn multiplier_stays_in_range_and_recovers(probes in proptest::collection::vec(0..3_u8, 0..64)) {
             let mut health = LocalHealth::default();
             for probe in probes {
                 match probe {
                     0 => health.probe_answered(),
                     1 => health.probe_missed(),
-                    _ => health.was_wrong(),
+                    _ => health.record_refutation(),
                 }
                 prop_assert!((1..=MULTIPLIER_MAX).contains(&health.multiplier()));
             }

@@ -30,7 +30,7 @@ impl Identity {
     }
 
     /// Returns this identity without its address.
-    pub(crate) fn bare(&self) -> Self {
+    pub(crate) fn without_address(&self) -> Self {
         Self { address: None, ..self.clone() }
     }
 
@@ -75,8 +75,8 @@ impl foca::Identity for Identity {
         self.boot.node.clone()
     }
 
-    fn win_addr_conflict(&self, adversary: &Self) -> bool {
-        (self.boot.generation, self.gossip_epoch) > (adversary.boot.generation, adversary.gossip_epoch)
+    fn win_addr_conflict(&self, other: &Self) -> bool {
+        (self.boot.generation, self.gossip_epoch) > (other.boot.generation, other.gossip_epoch)
     }
 }
 
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn a_renewal_raises_the_epoch_and_a_restart_beats_every_renewal() {
+    fn renewal_raises_the_epoch_and_a_restart_beats_any_renewal() {
         let first = identity(1);
         let renewed = first.renew().unwrap();
         assert_eq!(renewed.boot(), first.boot());
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_address_stays_out() {
+    fn long_address_is_omitted() {
         let long: Address = format!("{}.{}:1", "a".repeat(60), "b".repeat(60)).parse().unwrap();
         let short: Address = "a:1".parse().unwrap();
         let boot = identity(1).boot().clone();

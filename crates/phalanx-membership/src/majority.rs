@@ -10,10 +10,10 @@ pub(crate) struct MajorityWatch {
     holds: bool,
     /// Whether this node has ever had a majority together with other nodes. A node that has just started is
     /// not partitioned, but has yet to meet its peers.
-    seen: bool,
+    had_majority: bool,
     /// When the majority was lost, until the loss is reported.
     lost_at: Option<Instant>,
-    told: bool,
+    is_loss_reported: bool,
 }
 
 impl MajorityWatch {
@@ -29,29 +29,29 @@ impl MajorityWatch {
         now: Instant,
         holds: bool,
         alone: bool,
-        patience: Duration,
+        delay: Duration,
     ) -> Option<MemberEvent> {
         self.holds = holds;
         if holds {
-            self.seen |= !alone;
+            self.had_majority |= !alone;
             self.lost_at = None;
-            return std::mem::take(&mut self.told).then_some(MemberEvent::PartitionHealed);
+            return std::mem::take(&mut self.is_loss_reported).then_some(MemberEvent::PartitionHealed);
         }
-        if !self.seen || self.told {
+        if !self.had_majority || self.is_loss_reported {
             return None;
         }
         let lost_at = *self.lost_at.get_or_insert(now);
-        if now < lost_at + patience {
+        if now < lost_at + delay {
             return None;
         }
         self.lost_at = None;
-        self.told = true;
+        self.is_loss_reported = true;
         Some(MemberEvent::PartitionOccurred)
     }
 
     /// Returns when a pending loss must be reported if nothing else happens.
-    pub(crate) fn next_deadline(&self, patience: Duration) -> Option<Instant> {
-        self.lost_at.map(|at| at + patience)
+    pub(crate) fn next_deadline(&self, delay: Duration) -> Option<Instant> {
+        self.lost_at.map(|at| at + delay)
     }
 }
 
@@ -59,7 +59,7 @@ impl MajorityWatch {
 mod tests {
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(1);
+    const DELAY: Duration = Duration::from_secs(1);
 
     #[expect(clippy::disallowed_methods, reason = "an origin for manual time")]
     fn origin() -> Instant {
@@ -67,28 +67,28 @@ mod tests {
     }
 
     #[test]
-    fn a_loss_is_told_once_it_lasts_and_the_return_at_once() {
+    fn loss_is_reported_after_the_delay_and_recovery_at_once() {
         let start = origin();
         let mut watch = MajorityWatch::default();
-        assert_eq!(watch.observe(start, true, false, PATIENCE), None);
-        assert_eq!(watch.observe(start, false, false, PATIENCE), None);
-        assert_eq!(watch.next_deadline(PATIENCE), Some(start + PATIENCE));
-        assert_eq!(watch.observe(start, true, false, PATIENCE), None, "a brief loss must not be reported");
-        assert_eq!(watch.observe(start, false, false, PATIENCE), None);
-        let later = start + PATIENCE;
-        assert_eq!(watch.observe(later, false, false, PATIENCE), Some(MemberEvent::PartitionOccurred));
-        assert_eq!(watch.observe(later + PATIENCE, false, false, PATIENCE), None);
-        assert_eq!(watch.next_deadline(PATIENCE), None);
-        assert_eq!(watch.observe(later, true, false, PATIENCE), Some(MemberEvent::PartitionHealed));
-        assert_eq!(watch.observe(later, true, false, PATIENCE), None);
+        assert_eq!(watch.observe(start, true, false, DELAY), None);
+        assert_eq!(watch.observe(start, false, false, DELAY), None);
+        assert_eq!(watch.next_deadline(DELAY), Some(start + DELAY));
+        assert_eq!(watch.observe(start, true, false, DELAY), None, "a brief loss must not be reported");
+        assert_eq!(watch.observe(start, false, false, DELAY), None);
+        let later = start + DELAY;
+        assert_eq!(watch.observe(later, false, false, DELAY), Some(MemberEvent::PartitionOccurred));
+        assert_eq!(watch.observe(later + DELAY, false, false, DELAY), None);
+        assert_eq!(watch.next_deadline(DELAY), None);
+        assert_eq!(watch.observe(later, true, false, DELAY), Some(MemberEvent::PartitionHealed));
+        assert_eq!(watch.observe(later, true, false, DELAY), None);
     }
 
     #[test]
-    fn who_never_saw_a_majority_lost_none() {
+    fn node_that_never_had_a_majority_reports_no_loss() {
         let start = origin();
         let mut watch = MajorityWatch::default();
-        assert_eq!(watch.observe(start, true, true, PATIENCE), None);
-        assert_eq!(watch.observe(start, false, false, PATIENCE), None);
-        assert_eq!(watch.observe(start + PATIENCE, false, false, PATIENCE), None);
+        assert_eq!(watch.observe(start, true, true, DELAY), None);
+        assert_eq!(watch.observe(start, false, false, DELAY), None);
+        assert_eq!(watch.observe(start + DELAY, false, false, DELAY), None);
     }
 }

@@ -28,7 +28,7 @@ struct Observation {
 
 /// How long a down member is remembered after a detector reset. This allows several exchanges in which to
 /// learn of it again.
-const KEEP: Duration = Duration::from_secs(60);
+const KEEP_AFTER_RESET: Duration = Duration::from_secs(60);
 
 /// The last reported state of each member.
 #[derive(Debug, Default)]
@@ -56,7 +56,7 @@ impl Observations {
     }
 
     /// Returns whether this boot is alive and not suspected.
-    pub(crate) fn answers(&self, boot: &Boot) -> bool {
+    pub(crate) fn is_unsuspected(&self, boot: &Boot) -> bool {
         self.seen
             .get(&boot.node)
             .is_some_and(|seen| seen.view.boot == *boot && seen.view.liveness == Liveness::Alive)
@@ -115,15 +115,15 @@ impl Observations {
     }
 
     /// Forces the next comparison, because a roster change can affect which members count.
-    pub(crate) fn look_again(&mut self) {
+    pub(crate) fn mark_stale(&mut self) {
         self.stale = true;
     }
 
     /// Keeps the down members for a while when the detector is reset. One that returns soon is then reported
     /// as `Up`, not as `Joined`.
-    pub(crate) fn keep_the_down(&mut self, now: Instant) {
+    pub(crate) fn keep_down_members(&mut self, now: Instant) {
         for seen in self.seen.values_mut().filter(|seen| !seen.view.liveness.is_alive()) {
-            seen.kept_until = Some(now + KEEP);
+            seen.kept_until = Some(now + KEEP_AFTER_RESET);
             self.stale = true;
         }
     }
@@ -137,7 +137,7 @@ impl Observations {
     pub(crate) fn refresh_missing(&mut self, now: Instant, roster: &Roster) {
         let mut before = std::mem::take(&mut self.missing_since);
         for record in roster.others() {
-            if !record.standing.is_out() && !self.is_alive(record.node()) {
+            if !record.standing.is_non_voting() && !self.is_alive(record.node()) {
                 let since = before.remove(record.node()).unwrap_or(now);
                 self.missing_since.insert(record.node().clone(), since);
             }
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn each_change_is_told_once_and_by_its_name() {
+    fn each_transition_emits_its_events_once() {
         use Liveness::{Alive, Down, Left, Suspect};
         let at = |liveness| view(1, liveness);
         let boot = at(Alive).boot;

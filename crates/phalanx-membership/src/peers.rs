@@ -34,9 +34,9 @@ pub enum LinkLoss {
 
 /// The retry state of an announcement that the peer has not answered.
 #[derive(Debug, Clone, Copy)]
-struct Calling {
+struct Announcement {
     next_at: Instant,
-    pause: Duration,
+    backoff: Duration,
 }
 
 /// A peer that this node has a link to.
@@ -44,7 +44,7 @@ struct Calling {
 struct Peer {
     boot: Boot,
     address: Option<Address>,
-    calling: Option<Calling>,
+    announcement: Option<Announcement>,
     replied_at: Option<Instant>,
 }
 
@@ -60,8 +60,8 @@ impl Peers {
         if self.linked.len() >= PEERS_MAX && !self.linked.contains_key(&boot.node) {
             return false;
         }
-        let calling = Some(Calling { next_at: now, pause: Duration::ZERO });
-        self.linked.insert(boot.node.clone(), Peer { boot, address, calling, replied_at: None });
+        let announcement = Some(Announcement { next_at: now, backoff: Duration::ZERO });
+        self.linked.insert(boot.node.clone(), Peer { boot, address, announcement, replied_at: None });
         true
     }
 
@@ -75,47 +75,52 @@ impl Peers {
     }
 
     /// Stops announcing to a peer that has replied with a feed.
-    pub(crate) fn fed(&mut self, node: &NodeId) {
+    pub(crate) fn handle_feed(&mut self, node: &NodeId) {
         if let Some(peer) = self.linked.get_mut(node) {
-            peer.calling = None;
+            peer.announcement = None;
         }
     }
 
     /// Restarts the announcements to a few random peers, because no member knows this node's current
     /// identity.
-    pub(crate) fn call_again(&mut self, now: Instant, random: &mut Random) {
-        let mut silent: Vec<&mut Peer> =
-            self.linked.values_mut().filter(|peer| peer.calling.is_none()).collect();
-        for _ in 0..ANNOUNCE_AGAIN_MAX.min(silent.len()) {
-            let peer = silent.swap_remove(random.below(silent.len() as u64) as usize);
-            peer.calling = Some(Calling { next_at: now, pause: Duration::ZERO });
+    pub(crate) fn announce_again(&mut self, now: Instant, random: &mut Random) {
+        let mut idle: Vec<&mut Peer> =
+            self.linked.values_mut().filter(|peer| peer.announcement.is_none()).collect();
+        for _ in 0..ANNOUNCE_AGAIN_MAX.min(idle.len()) {
+            let peer = idle.swap_remove(random.below(idle.len() as u64) as usize);
+            peer.announcement = Some(Announcement { next_at: now, backoff: Duration::ZERO });
         }
     }
 
-    pub(crate) fn is_calling(&self) -> bool {
-        self.linked.values().any(|peer| peer.calling.is_some())
+    pub(crate) fn is_announcing(&self) -> bool {
+        self.linked.values().any(|peer| peer.announcement.is_some())
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        self.linked.values().filter_map(|peer| peer.calling).map(|calling| calling.next_at).min()
+        self.linked
+            .values()
+            .filter_map(|peer| peer.announcement)
+            .map(|announcement| announcement.next_at)
+            .min()
     }
 
     /// Returns a peer whose announcement is due, and schedules the retry with exponential backoff.
     pub(crate) fn pop_due(&mut self, now: Instant, config: &Config) -> Option<(Boot, Option<Address>)> {
-        let due = |peer: &&mut Peer| peer.calling.is_some_and(|calling| calling.next_at <= now);
+        let due =
+            |peer: &&mut Peer| peer.announcement.is_some_and(|announcement| announcement.next_at <= now);
         let peer = self.linked.values_mut().find(due)?;
-        let pause = peer.calling.map_or(Duration::ZERO, |calling| calling.pause * 2);
+        let backoff = peer.announcement.map_or(Duration::ZERO, |announcement| announcement.backoff * 2);
         let longest = config.announce_retry * Config::ANNOUNCE_BACKOFF_MAX;
-        let pause = pause.clamp(config.announce_retry, longest);
-        peer.calling = Some(Calling { next_at: now + pause, pause });
+        let backoff = backoff.clamp(config.announce_retry, longest);
+        peer.announcement = Some(Announcement { next_at: now + backoff, backoff });
         Some((peer.boot.clone(), peer.address.clone()))
     }
 
     /// Returns a random peer among those that pass the filter.
-    pub(crate) fn choose(&self, random: &mut Random, fit: impl Fn(&NodeId) -> bool) -> Option<NodeId> {
-        let fit: Vec<&NodeId> = self.linked.keys().filter(|node| fit(node)).collect();
-        let at = random.below(fit.len() as u64);
-        fit.get(at as usize).map(|node| NodeId::clone(node))
+    pub(crate) fn choose(&self, random: &mut Random, eligible: impl Fn(&NodeId) -> bool) -> Option<NodeId> {
+        let eligible: Vec<&NodeId> = self.linked.keys().filter(|node| eligible(node)).collect();
+        let at = random.below(eligible.len() as u64);
+        eligible.get(at as usize).map(|node| NodeId::clone(node))
     }
 
     /// Returns whether the rate limit allows a full-state reply to this peer, and if so, counts one.
@@ -145,39 +150,39 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_is_called_until_it_answers_and_ever_more_rarely() {
+    fn announcement_is_retried_with_backoff_until_the_feed() {
         let (start, config) = (origin(), Config::lan());
         let mut peers = Peers::default();
         assert!(peers.insert(start, boot("a"), None));
-        let mut calls_ms = Vec::new();
+        let mut announced_ms = Vec::new();
         for _ in 0..7 {
             let at = peers.next_deadline().unwrap();
-            calls_ms.push(at.duration_since(start).as_millis());
+            announced_ms.push(at.duration_since(start).as_millis());
             assert!(peers.pop_due(at, &config).is_some());
             assert!(peers.pop_due(at, &config).is_none());
         }
-        assert_eq!(calls_ms, [0, 500, 1_500, 3_500, 7_500, 11_500, 15_500]);
-        peers.fed(&boot("a").node);
+        assert_eq!(announced_ms, [0, 500, 1_500, 3_500, 7_500, 11_500, 15_500]);
+        peers.handle_feed(&boot("a").node);
         assert_eq!(peers.next_deadline(), None);
     }
 
     #[test]
-    fn few_are_called_again_and_none_twice() {
+    fn rejoin_announces_to_a_few_distinct_peers() {
         let (start, config) = (origin(), Config::lan());
         let mut peers = Peers::default();
         for name in ["a", "b", "c", "d", "e"] {
             peers.insert(start, boot(name), None);
-            peers.fed(&boot(name).node);
+            peers.handle_feed(&boot(name).node);
         }
-        peers.call_again(start, &mut Random::new(7));
-        let mut called: Vec<Boot> =
+        peers.announce_again(start, &mut Random::new(7));
+        let mut announced: Vec<Boot> =
             std::iter::from_fn(|| peers.pop_due(start, &config)).map(|(boot, _)| boot).collect();
-        called.dedup();
-        assert_eq!(called.len(), ANNOUNCE_AGAIN_MAX);
+        announced.dedup();
+        assert_eq!(announced.len(), ANNOUNCE_AGAIN_MAX);
     }
 
     #[test]
-    fn answers_are_rationed_and_peers_are_capped() {
+    fn replies_are_rate_limited_and_peers_are_capped() {
         let start = origin();
         let mut peers = Peers::default();
         for n in 0..PEERS_MAX {

@@ -40,18 +40,18 @@ pub(crate) struct Prober {
     round: Vec<NodeId>,
     neighbour_is_next: bool,
     number: ProbeNumber,
-    under_way: Option<Probe>,
+    in_flight: Option<Probe>,
 }
 
 impl Prober {
     pub(crate) fn new(seed: u64) -> Self {
         let random = Random::new(seed);
-        Self { random, round: Vec::new(), neighbour_is_next: true, number: 0, under_way: None }
+        Self { random, round: Vec::new(), neighbour_is_next: true, number: 0, in_flight: None }
     }
 
     /// Cancels the probe in flight, because this node has a new identity or no member is left.
     pub(crate) fn cancel(&mut self) {
-        self.under_way = None;
+        self.in_flight = None;
     }
 
     /// Starts the next probe. Returns the target and the sequence number for the ping.
@@ -67,33 +67,33 @@ impl Prober {
         let member = neighbour.or_else(|| self.next_of_round(&active))?;
         let (target, incarnation) = (member.id().clone(), member.incarnation());
         self.number = self.number.wrapping_add(1);
-        self.under_way =
+        self.in_flight =
             Some(Probe { target: target.clone(), incarnation, helpers: Vec::new(), answered: false });
         Some((target, self.number))
     }
 
     /// Chooses up to `count` helpers for an indirect probe of `probed`, and returns them with the probe's
     /// number. Returns `None` if that probe is not waiting for an ack.
-    pub(crate) fn ask_others<'a>(
+    pub(crate) fn choose_helpers<'a>(
         &mut self,
         probed: &Identity,
         count: usize,
         members: impl Iterator<Item = &'a Member>,
     ) -> Option<(Vec<Identity>, ProbeNumber)> {
         let unanswered = |probe: &&mut Probe| probe.target == *probed && !probe.answered;
-        let probe = self.under_way.as_mut().filter(unanswered)?;
-        let fit = |member: &&Member| member.state() == State::Alive && member.id() != probed;
-        let mut fit: Vec<&Identity> = members.filter(fit).map(Member::id).collect();
-        for _ in 0..count.min(fit.len()) {
-            let helper = fit.swap_remove(self.random.below(fit.len() as u64) as usize);
+        let probe = self.in_flight.as_mut().filter(unanswered)?;
+        let candidates = |member: &&Member| member.state() == State::Alive && member.id() != probed;
+        let mut candidates: Vec<&Identity> = members.filter(candidates).map(Member::id).collect();
+        for _ in 0..count.min(candidates.len()) {
+            let helper = candidates.swap_remove(self.random.below(candidates.len() as u64) as usize);
             probe.helpers.push(helper.clone());
         }
         Some((probe.helpers.clone(), self.number))
     }
 
     /// Checks whether a message that the detector has accepted acknowledges the probe in flight.
-    pub(crate) fn hear(&mut self, header: &Header<Identity>) {
-        let Some(probe) = &mut self.under_way else { return };
+    pub(crate) fn handle_message(&mut self, header: &Header<Identity>) {
+        let Some(probe) = &mut self.in_flight else { return };
         probe.answered |= match &header.message {
             Message::Ack(number) => *number == self.number && header.src == probe.target,
             Message::ForwardedAck { origin, probe_number } => {
@@ -105,7 +105,7 @@ impl Prober {
 
     /// Ends the protocol period, and returns the outcome of its probe if there was one.
     pub(crate) fn finish(&mut self) -> Option<Outcome> {
-        let probe = self.under_way.take()?;
+        let probe = self.in_flight.take()?;
         Some(if probe.answered {
             Outcome::Answered
         } else {
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn every_other_probe_goes_to_the_next_by_id_that_is_not_doubted() {
+    fn every_other_probe_goes_to_the_next_unsuspected_member() {
         use State::{Alive, Down, Suspect};
         let members = members(&[("e", Suspect), ("b", Alive), ("a", Alive), ("d", Down), ("f", Alive)]);
         for (own, neighbour) in [("c", "f"), ("g", "a"), ("A", "a")] {
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn where_everybody_is_doubted_they_are_probed_in_turn() {
+    fn suspects_are_probed_in_turn_if_no_member_is_alive() {
         let members = members(&[("a", State::Suspect), ("b", State::Suspect)]);
         let targets = targets(&mut Prober::new(3), "c", &members, 4);
         assert_eq!(targets[..2].iter().collect::<BTreeSet<_>>().len(), 2, "{targets:?}");
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_right_answer_counts() {
+    fn only_a_matching_ack_counts() {
         let members = members(&[("a", State::Alive), ("b", State::Alive), ("d", State::Down)]);
         let own = NodeId::new("c").unwrap();
         let mut prober = Prober::new(1);
@@ -203,10 +203,10 @@ mod tests {
                 prober.cancel();
                 return None;
             }
-            let (helpers, asked) = prober.ask_others(&target, 3, members.iter()).unwrap();
-            assert_eq!((helpers, asked), (vec![identity("b")], number));
-            prober.hear(&header(src, message(number)));
-            assert_eq!(prober.ask_others(&identity("b"), 3, members.iter()), None);
+            let (helpers, probe_number) = prober.choose_helpers(&target, 3, members.iter()).unwrap();
+            assert_eq!((helpers, probe_number), (vec![identity("b")], number));
+            prober.handle_message(&header(src, message(number)));
+            assert_eq!(prober.choose_helpers(&identity("b"), 3, members.iter()), None);
             Some(prober.finish().unwrap() == Outcome::Answered)
         };
         let mut answered = |src: &str, message: fn(ProbeNumber) -> Message<Identity>| {

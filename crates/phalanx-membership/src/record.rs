@@ -52,7 +52,7 @@ impl Standing {
 
     /// Returns whether a node in this state no longer counts towards majorities. An evicted node still
     /// counts, because it may be alive across a partition.
-    pub(crate) fn is_out(self) -> bool {
+    pub(crate) fn is_non_voting(self) -> bool {
         matches!(self, Self::Cleaned | Self::Left | Self::Removed)
     }
 

@@ -98,14 +98,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_stored_comes_back_with_its_end() {
+    fn snapshot_round_trips_with_the_reason_why_nodes_are_gone() {
         let snapshot = RosterSnapshot::new(vec![record("a", Standing::GivenUp), record("b", Standing::Left)]);
         assert_eq!(RosterSnapshot::decode(&snapshot.encode()), Ok(snapshot.clone()));
         assert_eq!(snapshot.view().entries().len(), 2);
     }
 
     #[test]
-    fn refusals_are_typed() {
+    fn invalid_snapshots_give_typed_errors() {
         assert_eq!(RosterSnapshot::decode(&[]), Err(SnapshotError::Version));
         assert_eq!(RosterSnapshot::decode(&[9, 0]), Err(SnapshotError::Version));
         assert_eq!(RosterSnapshot::decode(&[SNAPSHOT_VERSION, 7]), Err(SnapshotError::Damaged));

@@ -100,7 +100,7 @@ impl SyncMessage {
     }
 
     /// Returns whether the message lists `identity` as alive.
-    pub(crate) fn knows(&self, identity: &Identity) -> bool {
+    pub(crate) fn lists_as_alive(&self, identity: &Identity) -> bool {
         let is_known = |member: &Member| member.id() == identity && member.state() == State::Alive;
         matches!(self, Self::Exchange(exchange) if exchange.members.iter().any(is_known))
     }
@@ -154,21 +154,21 @@ impl Exchange {
         records: impl IntoIterator<Item = Record>,
     ) -> Vec<Bytes> {
         // All members fit into the first message: `MEMBERS_MAX` identities are far below the limit.
-        let mut room = SYNC_BYTES_MAX - SYNC_ENVELOPE_BYTES - MEMBERS_MAX * MEMBER_BYTES_MAX;
-        let mut part = Self::new(sender, incarnation, members);
+        let mut remaining = SYNC_BYTES_MAX - SYNC_ENVELOPE_BYTES - MEMBERS_MAX * MEMBER_BYTES_MAX;
+        let mut chunk = Self::new(sender, incarnation, members);
         let mut messages = Vec::new();
         for record in records {
             let bytes = record.encode().len();
-            if bytes > room {
-                let full = std::mem::replace(&mut part, Self::new(sender, incarnation, Vec::new()));
+            if bytes > remaining {
+                let full = std::mem::replace(&mut chunk, Self::new(sender, incarnation, Vec::new()));
                 messages.push(full.encode());
-                room = SYNC_BYTES_MAX - SYNC_ENVELOPE_BYTES;
+                remaining = SYNC_BYTES_MAX - SYNC_ENVELOPE_BYTES;
             }
-            room = room.saturating_sub(bytes);
-            part.records.push(record);
+            remaining = remaining.saturating_sub(bytes);
+            chunk.records.push(record);
         }
-        part.reply_wanted = reply_wanted;
-        messages.push(part.encode());
+        chunk.reply_wanted = reply_wanted;
+        messages.push(chunk.encode());
         messages
     }
 }
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn the_fullest_roster_is_split_and_only_the_last_part_asks() {
+    fn largest_roster_is_split_and_only_the_last_message_requests_a_reply() {
         let longest = format!("{}.{}.{}.{}", "a".repeat(60), "b".repeat(60), "c".repeat(60), "d".repeat(60));
         let address = format!("{longest}:65535;transport=quic").parse().unwrap();
         let name = |n: usize| format!("{n:064}");
@@ -226,17 +226,17 @@ mod tests {
         let messages =
             Exchange::encode_all(&sender, 0, true, (0..MEMBERS_MAX).map(member).collect(), records.clone());
         assert!(messages.len() > 1);
-        let parts: Vec<Exchange> =
+        let chunks: Vec<Exchange> =
             messages.iter().map(|message| exchange(SyncMessage::decode(message))).collect();
-        let asks: Vec<bool> = parts.iter().map(|part| part.reply_wanted).collect();
-        assert_eq!(asks.iter().filter(|asks| **asks).count(), 1);
-        assert_eq!(asks.last(), Some(&true));
-        assert_eq!(parts.iter().map(|part| part.members.len()).sum::<usize>(), MEMBERS_MAX);
-        assert_eq!(parts.into_iter().flat_map(|part| part.records).collect::<Vec<_>>(), records);
+        let reply_wanted: Vec<bool> = chunks.iter().map(|chunk| chunk.reply_wanted).collect();
+        assert_eq!(reply_wanted.iter().filter(|reply_wanted| **reply_wanted).count(), 1);
+        assert_eq!(reply_wanted.last(), Some(&true));
+        assert_eq!(chunks.iter().map(|chunk| chunk.members.len()).sum::<usize>(), MEMBERS_MAX);
+        assert_eq!(chunks.into_iter().flat_map(|chunk| chunk.records).collect::<Vec<_>>(), records);
     }
 
     #[test]
-    fn refusals_are_typed() {
+    fn invalid_sync_messages_give_typed_errors() {
         let sender = Identity::new(boot("me"), None);
         let with = |members: usize, records: Vec<Record>| {
             let member = Member::alive(sender.clone());

@@ -8,19 +8,19 @@ use crate::common::{Cluster, Faults, id};
 
 /// Runs two nodes, and drops everything from `a` to `b` for a while, so that `a` suspects `b`. Returns the
 /// number of renewals.
-fn deaf_for_a_while(gate: bool) -> u64 {
+fn one_way_loss_between_two(gate: bool) -> u64 {
     let mut cluster = started(&["a", "b"], gate);
-    let deaf_until = cluster.elapsed() + Duration::from_millis(2_500);
+    let loss_until = cluster.elapsed() + Duration::from_millis(2_500);
     cluster.script =
-        Some(Box::new(move |at, from, to, _| at < deaf_until && *from == id("a") && *to == id("b")));
+        Some(Box::new(move |at, from, to, _| at < loss_until && *from == id("a") && *to == id("b")));
     settle_and_count(&mut cluster)
 }
 
 /// Runs three nodes, and drops everything sent to `b` for a while. Returns the number of renewals.
-fn deaf_among_three(gate: bool) -> u64 {
+fn one_way_loss_among_three(gate: bool) -> u64 {
     let mut cluster = started(&["a", "b", "c"], gate);
-    let deaf_until = cluster.elapsed() + Duration::from_millis(3_500);
-    cluster.script = Some(Box::new(move |at, _, to, _| at < deaf_until && *to == id("b")));
+    let loss_until = cluster.elapsed() + Duration::from_millis(3_500);
+    cluster.script = Some(Box::new(move |at, _, to, _| at < loss_until && *to == id("b")));
     settle_and_count(&mut cluster)
 }
 
@@ -61,14 +61,14 @@ fn settle_and_count(cluster: &mut Cluster) -> u64 {
 #[test]
 fn without_the_gate_healthy_nodes_renew_their_identity() {
     // If this fails because foca has been fixed, the gate is no longer needed and can be removed.
-    assert!(deaf_for_a_while(false) > 0);
-    assert!(deaf_among_three(false) > 0);
+    assert!(one_way_loss_between_two(false) > 0);
+    assert!(one_way_loss_among_three(false) > 0);
     assert!(lossy_among_three(false) > 10);
 }
 
 #[test]
-fn with_the_gate_nobody_renews() {
-    assert_eq!(deaf_for_a_while(true), 0);
-    assert_eq!(deaf_among_three(true), 0);
+fn with_the_gate_no_node_renews_its_identity() {
+    assert_eq!(one_way_loss_between_two(true), 0);
+    assert_eq!(one_way_loss_among_three(true), 0);
     assert_eq!(lossy_among_three(true), 0);
 }

@@ -52,7 +52,7 @@ impl Timers {
     pub(crate) fn insert(&mut self, deadline: Instant, timer: Timer) {
         let slot = Slot::of(&timer);
         match self.set.get(&slot) {
-            Some((_, known)) if outlasts(known, &timer) => {}
+            Some((_, known)) if takes_precedence(known, &timer) => {}
             _ => {
                 self.set.insert(slot, (deadline, timer));
             }
@@ -60,9 +60,9 @@ impl Timers {
     }
 
     /// Sets a suspicion timer, or moves the existing one earlier. It never delays the timer.
-    pub(crate) fn hasten(&mut self, deadline: Instant, timer: Timer) {
+    pub(crate) fn expedite(&mut self, deadline: Instant, timer: Timer) {
         match self.set.get_mut(&Slot::of(&timer)) {
-            Some((known_deadline, known)) if outlasts(known, &timer) => {
+            Some((known_deadline, known)) if takes_precedence(known, &timer) => {
                 *known_deadline = deadline.min(*known_deadline);
             }
             _ => self.insert(deadline, timer),
@@ -70,7 +70,7 @@ impl Timers {
     }
 
     /// Delays the suspicion timer of `node`, if it has one, until at least `until`.
-    pub(crate) fn put_off_suspicion(&mut self, node: &NodeId, until: Instant) {
+    pub(crate) fn extend_suspicion(&mut self, node: &NodeId, until: Instant) {
         if let Some((deadline, _)) = self.set.get_mut(&Slot::SuspectToDown(node.clone())) {
             *deadline = until.max(*deadline);
         }
@@ -125,7 +125,7 @@ impl Timers {
 
 /// Returns whether the `known` timer makes the `new` one redundant. A suspicion timeout counts from when the
 /// suspicion was first raised, and a timer for an older incarnation or identity has no effect.
-fn outlasts(known: &Timer, new: &Timer) -> bool {
+fn takes_precedence(known: &Timer, new: &Timer) -> bool {
     match (known, new) {
         (
             Timer::ChangeSuspectToDown {
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_suspicion_runs_from_its_start_and_a_newer_one_replaces_it() {
+    fn suspicion_keeps_its_deadline_until_a_newer_one_replaces_it() {
         let start = origin();
         let mut timers = Timers::default();
         timers.insert(start, suspicion("a", 2, 3));
@@ -202,22 +202,22 @@ mod tests {
     }
 
     #[test]
-    fn evidence_brings_a_suspicion_forward_and_a_link_puts_it_off() {
+    fn evidence_shortens_a_suspicion_and_a_new_link_extends_it() {
         let start = origin();
         let mut timers = Timers::default();
-        timers.hasten(start + after(50), suspicion("a", 1, 0));
-        timers.hasten(start + after(20), suspicion("a", 1, 0));
-        timers.hasten(start + after(90), suspicion("a", 1, 0));
+        timers.expedite(start + after(50), suspicion("a", 1, 0));
+        timers.expedite(start + after(20), suspicion("a", 1, 0));
+        timers.expedite(start + after(90), suspicion("a", 1, 0));
         assert_eq!(timers.next_deadline(), Some(start + after(20)));
-        timers.put_off_suspicion(identity("a", 1).node(), start + after(70));
-        timers.put_off_suspicion(identity("b", 1).node(), start + after(70));
-        timers.put_off_suspicion(identity("a", 1).node(), start + after(30));
+        timers.extend_suspicion(identity("a", 1).node(), start + after(70));
+        timers.extend_suspicion(identity("b", 1).node(), start + after(70));
+        timers.extend_suspicion(identity("a", 1).node(), start + after(30));
         assert_eq!(timers.next_deadline(), Some(start + after(70)));
         assert_eq!(timers.set.len(), 1);
     }
 
     #[test]
-    fn after_a_pause_all_go_on_and_suspicions_begin_anew() {
+    fn resume_shifts_timers_and_restarts_suspicions() {
         let start = origin();
         let mut timers = Timers::default();
         timers.insert(start + after(10), Timer::ProbeRandomMember(3));
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn one_timer_for_each_member_however_often_it_flaps() {
+    fn flapping_member_does_not_accumulate_timers() {
         let start = origin();
         let mut timers = Timers::default();
         for generation in 0..1_000 {

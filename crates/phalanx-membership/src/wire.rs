@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_packet_is_split_into_its_parts() {
+    fn packet_decodes_into_updates_and_records() {
         let member = Member::new(Identity::new(boot("c"), None), 3, State::Suspect);
         let bytes = datagram(Message::Gossip, |bytes| {
             bytes.put_u16(1);
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_detector_must_not_see_is_refused() {
+    fn malformed_datagrams_are_rejected() {
         let reason = |bytes: &[u8]| match Packet::decode(bytes) {
             Err(DatagramError::Malformed { reason }) => reason,
             other => panic!("{other:?}"),

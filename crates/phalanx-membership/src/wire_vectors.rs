@@ -65,13 +65,13 @@ fn bytes(hex: &str) -> Vec<u8> {
 }
 
 #[test]
-fn a_record() {
+fn record_matches_its_vector() {
     assert_eq!(hex(&record().encode()), RECORD);
     assert_eq!(Record::decode(&bytes(RECORD)), Ok(record()));
 }
 
 #[test]
-fn a_gossip_datagram() {
+fn gossip_datagram_matches_its_vector() {
     let (src, dst) = (identity("anna", Some("10.0.0.5:7000")), identity("bela", None));
     let header = Header { src, src_incarnation: 1, dst, message: Message::Gossip };
     let mut datagram = vec![WIRE_VERSION];
@@ -88,7 +88,7 @@ fn a_gossip_datagram() {
 }
 
 #[test]
-fn an_exchange() {
+fn exchange_matches_its_vector() {
     let sender = identity("anna", None);
     let encoded = Exchange::encode_all(&sender, 5, true, vec![member()], [record()]);
     assert_eq!(encoded.iter().map(|message| hex(message)).collect::<Vec<_>>(), [EXCHANGE]);
@@ -98,7 +98,7 @@ fn an_exchange() {
 }
 
 #[test]
-fn a_digest() {
+fn digest_matches_its_vector() {
     let sender = identity("anna", None);
     let digest = Digest::of(&sender, [member()].iter(), [record()].iter());
     let message = SyncMessage::Digest { sender, digest };
@@ -107,7 +107,7 @@ fn a_digest() {
 }
 
 #[test]
-fn a_stored_roster() {
+fn snapshot_matches_its_vector() {
     let snapshot = RosterSnapshot::new(vec![record()]);
     assert_eq!(hex(&snapshot.encode()), SNAPSHOT);
     assert_eq!(RosterSnapshot::decode(&bytes(SNAPSHOT)), Ok(snapshot));

@@ -51,7 +51,7 @@ mod tests {
     use crate::Table;
 
     #[test]
-    fn an_overflow_is_one_word_and_nothing_is_told_twice() {
+    fn changes_are_deduplicated_and_overflow_into_one_event() {
         let key = |n: usize| Key::new(Table::new("t").unwrap(), &format!("{n}")).unwrap();
         let mut changes = Changes::default();
         (0..CHANGES_MAX).for_each(|n| changes.push(&key(n)));

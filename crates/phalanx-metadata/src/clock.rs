@@ -43,22 +43,22 @@ impl HybridClock {
     }
 
     /// Advances the clock to another node's timestamp, unless that is too far ahead of `unix_ms`.
-    pub(crate) fn observe(&mut self, unix_ms: u64, stamp: &Stamp) {
-        if stamp.unix_ms <= unix_ms.saturating_add(WRITE_AHEAD_MS_MAX) {
-            self.follow(stamp);
+    pub(crate) fn observe(&mut self, unix_ms: u64, timestamp: &Stamp) {
+        if timestamp.unix_ms <= unix_ms.saturating_add(WRITE_AHEAD_MS_MAX) {
+            self.advance_to(timestamp);
         }
     }
 
     /// Advances the clock to a timestamp from this node's own store, however far ahead it is.
-    pub(crate) fn follow(&mut self, stamp: &Stamp) {
-        let seen = (stamp.unix_ms, stamp.counter);
+    pub(crate) fn advance_to(&mut self, timestamp: &Stamp) {
+        let seen = (timestamp.unix_ms, timestamp.counter);
         if seen > (self.last.unix_ms, self.last.counter) {
             (self.last.unix_ms, self.last.counter) = seen;
         }
     }
 
     /// Sets the clock back to `unix_ms`, after all later timestamps have been corrected.
-    pub(crate) fn go_back(&mut self, unix_ms: u64) {
+    pub(crate) fn rewind(&mut self, unix_ms: u64) {
         (self.last.unix_ms, self.last.counter) = (unix_ms, u32::MAX);
     }
 }
@@ -68,28 +68,28 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn stamp(unix_ms: u64) -> Stamp {
+    fn timestamp(unix_ms: u64) -> Stamp {
         Stamp { unix_ms, counter: 7, writer: NodeId::new("b").unwrap() }
     }
 
     #[test]
-    fn a_liar_does_not_lead_it_astray() {
+    fn timestamp_too_far_ahead_does_not_advance_the_clock() {
         let mut clock = HybridClock::new(NodeId::new("a").unwrap());
-        clock.observe(1_000, &stamp(1_000 + WRITE_AHEAD_MS_MAX + 1));
+        clock.observe(1_000, &timestamp(1_000 + WRITE_AHEAD_MS_MAX + 1));
         assert_eq!(clock.tick(1_000).unix_ms, 1_000);
-        clock.observe(1_000, &stamp(1_000 + WRITE_AHEAD_MS_MAX));
+        clock.observe(1_000, &timestamp(1_000 + WRITE_AHEAD_MS_MAX));
         assert_eq!(clock.tick(1_000).counter, 8);
         assert_eq!(clock.tick(999).counter, 9, "timestamps must increase when the wall clock goes back");
     }
 
     proptest! {
         #[test]
-        fn stamps_grow_whatever_the_wall_clock_does(steps in prop::collection::vec((0..5_000_u64, any::<bool>()), 1..60)) {
+        fn timestamps_increase_for_any_wall_clock(steps in prop::collection::vec((0..5_000_u64, any::<bool>()), 1..60)) {
             let mut clock = HybridClock::new(NodeId::new("a").unwrap());
             let mut greatest = (0, 0);
             for (unix_ms, foreign) in steps {
                 if foreign {
-                    clock.observe(unix_ms, &stamp(unix_ms));
+                    clock.observe(unix_ms, &timestamp(unix_ms));
                     greatest = greatest.max((unix_ms, 7));
                 } else {
                     let made = clock.tick(unix_ms);

@@ -168,7 +168,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn a_node_owns_its_name_and_what_is_below_it() {
+    fn node_owns_its_id_and_the_keys_below_it() {
         let key = |name: &str| Key::new(Table::new("labels").unwrap(), name).unwrap();
         let node = NodeId::new("a").unwrap();
         assert!(key("a").belongs_to(&node) && key("a/cpu").belongs_to(&node));
@@ -178,7 +178,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_the_parser_refuses_the_wire_refuses(table in ".{0,40}", name in ".{0,300}") {
+        fn decoding_rejects_the_same_keys_as_the_parser(table in ".{0,40}", name in ".{0,300}") {
             let bytes = postcard::to_stdvec(&(&table, &name)).unwrap();
             let parsed = Table::new(&table).and_then(|table| Key::new(table, &name));
             prop_assert_eq!(postcard::from_bytes::<Key>(&bytes).ok(), parsed.clone().ok());

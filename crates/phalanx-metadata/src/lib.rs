@@ -2,19 +2,19 @@
 
 mod changes;
 mod clock;
-mod clocks;
 mod config;
 mod error;
-mod hearing;
 mod key;
 mod log;
-mod memory;
 mod metadata;
 mod origins;
+mod peer_clocks;
 mod peers;
 mod random;
 mod record;
+mod recovery;
 mod replica;
+mod sync_status;
 mod wire;
 
 /// Deprecated alias of [`MetadataEvent`].
@@ -25,10 +25,10 @@ pub use clock::STAMP_AHEAD_MS_MAX;
 pub use config::{Limits, MetadataConfig, Rule};
 pub use error::{Refused, WriteError};
 pub use key::{Key, KeyError, Table};
-pub use memory::{LISTEN, REMOVAL_KEPT_MS, RestoreError};
 pub use metadata::{BATCH, EXCHANGE_INTERVAL, Metadata, Status, Transmit};
 pub use origins::{NODES_MAX, REMOVED_KEPT, SUPERSEDED_KEPT};
 pub use peers::PEERS_MAX;
 pub use record::{Order, Stamp};
+pub use recovery::{LISTEN, REMOVAL_KEPT_MS, RestoreError};
 pub use replica::Entry;
 pub use wire::{DecodeError, LOGS_MAX, MESSAGE_BYTES_MAX, Message, Position, VALUE_BYTES_MAX};

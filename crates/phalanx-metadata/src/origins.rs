@@ -20,7 +20,7 @@ pub const SUPERSEDED_KEPT: Duration = Duration::from_secs(60);
 
 /// The generation and removal state of one control node.
 #[derive(Debug)]
-struct Standing {
+struct Member {
     generation: Generation,
     /// When this node first learned of that generation.
     since: Instant,
@@ -29,7 +29,7 @@ struct Standing {
 
 /// The retention state of a log, which follows from the state of its origin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Wanted {
+pub(crate) enum Retention {
     /// The origin is the current boot of a node in the roster.
     Present,
     /// The origin has restarted or was removed. The log's records are taken over, and it is dropped at
@@ -44,100 +44,99 @@ pub(crate) enum Wanted {
 #[derive(Debug)]
 pub(crate) struct Origins {
     own: Boot,
-    standings: BTreeMap<NodeId, Standing>,
+    members: BTreeMap<NodeId, Member>,
     live: BTreeSet<NodeId>,
     /// Whether the caller has supplied a roster yet.
-    is_told: bool,
+    has_roster: bool,
 }
 
 impl Origins {
     pub(crate) fn new(now: Instant, own: Boot) -> Self {
-        let standing = Standing { generation: own.generation, since: now, removed_at: None };
-        let standings = BTreeMap::from([(own.node.clone(), standing)]);
-        Self { live: BTreeSet::from([own.node.clone()]), own, standings, is_told: false }
+        let member = Member { generation: own.generation, since: now, removed_at: None };
+        let members = BTreeMap::from([(own.node.clone(), member)]);
+        Self { live: BTreeSet::from([own.node.clone()]), own, members, has_roster: false }
     }
 
-    pub(crate) fn roster(&mut self, now: Instant, known: &[Boot], live: &[NodeId]) {
-        self.is_told = true;
+    pub(crate) fn set_roster(&mut self, now: Instant, known: &[Boot], live: &[NodeId]) {
+        self.has_roster = true;
         let known: BTreeMap<&NodeId, Generation> =
             known.iter().map(|boot| (&boot.node, boot.generation)).take(NODES_MAX - 1).collect();
-        for (node, standing) in &mut self.standings {
+        for (node, member) in &mut self.members {
             if *node != self.own.node && !known.contains_key(node) {
-                standing.removed_at.get_or_insert(now);
+                member.removed_at.get_or_insert(now);
             }
         }
         for (node, generation) in known {
-            self.see(now, node, generation);
+            self.observe(now, node, generation);
         }
-        let present = |node: &&NodeId| self.standings.get(*node).is_some_and(|one| one.removed_at.is_none());
+        let present = |node: &&NodeId| self.members.get(*node).is_some_and(|one| one.removed_at.is_none());
         self.live = live.iter().filter(present).chain([&self.own.node]).cloned().collect();
     }
 
     /// Records the generation that a link reports. It is ignored if the node is not in the roster.
-    pub(crate) fn linked(&mut self, now: Instant, boot: &Boot) {
+    pub(crate) fn handle_link(&mut self, now: Instant, boot: &Boot) {
         if self.is_member(&boot.node) {
-            self.see(now, &boot.node, boot.generation);
+            self.observe(now, &boot.node, boot.generation);
         }
     }
 
-    fn see(&mut self, now: Instant, node: &NodeId, generation: Generation) {
+    fn observe(&mut self, now: Instant, node: &NodeId, generation: Generation) {
         if *node == self.own.node {
             return;
         }
         // The limit is doubled to leave space for recently removed nodes. Only extreme roster churn reaches
         // it.
-        if self.standings.len() >= 2 * NODES_MAX && !self.standings.contains_key(node) {
+        if self.members.len() >= 2 * NODES_MAX && !self.members.contains_key(node) {
             return;
         }
-        let first = Standing { generation, since: now, removed_at: None };
-        let standing = self.standings.entry(node.clone()).or_insert(first);
-        standing.removed_at = None;
-        if generation > standing.generation {
-            (standing.generation, standing.since) = (generation, now);
+        let first = Member { generation, since: now, removed_at: None };
+        let member = self.members.entry(node.clone()).or_insert(first);
+        member.removed_at = None;
+        if generation > member.generation {
+            (member.generation, member.since) = (generation, now);
         }
     }
 
     /// Forgets removed nodes whose retention has expired.
     pub(crate) fn forget(&mut self, now: Instant) {
         let kept = |at: Instant| now < at + REMOVED_KEPT;
-        self.standings.retain(|_, standing| standing.removed_at.is_none_or(kept));
+        self.members.retain(|_, member| member.removed_at.is_none_or(kept));
     }
 
     /// Returns whether `node` is in the roster.
     pub(crate) fn is_member(&self, node: &NodeId) -> bool {
-        self.standings.get(node).is_some_and(|standing| standing.removed_at.is_none())
+        self.members.get(node).is_some_and(|member| member.removed_at.is_none())
     }
 
     /// Returns whether the roster has no other node.
     pub(crate) fn is_alone(&self) -> bool {
-        self.standings.iter().all(|(node, one)| *node == self.own.node || one.removed_at.is_some())
+        self.members.iter().all(|(node, one)| *node == self.own.node || one.removed_at.is_some())
     }
 
-    pub(crate) fn is_told(&self) -> bool {
-        self.is_told
+    pub(crate) fn has_roster(&self) -> bool {
+        self.has_roster
     }
 
     /// Returns whether `nodes` is more than half of the roster.
     pub(crate) fn is_majority(&self, nodes: usize) -> bool {
-        nodes * 2 > self.standings.values().filter(|standing| standing.removed_at.is_none()).count()
+        nodes * 2 > self.members.values().filter(|member| member.removed_at.is_none()).count()
     }
 
     pub(crate) fn live(&self) -> &BTreeSet<NodeId> {
         &self.live
     }
 
-    pub(crate) fn wanted(&self, now: Instant, origin: &Boot) -> Wanted {
-        let Some(standing) = self.standings.get(&origin.node) else { return Wanted::Unknown };
-        if origin.generation > standing.generation {
-            return Wanted::Unknown;
+    pub(crate) fn retention(&self, now: Instant, origin: &Boot) -> Retention {
+        let Some(member) = self.members.get(&origin.node) else { return Retention::Unknown };
+        if origin.generation > member.generation {
+            return Retention::Unknown;
         }
-        let superseded =
-            (origin.generation < standing.generation).then_some((standing.since, SUPERSEDED_KEPT));
-        let removed = standing.removed_at.map(|at| (at, REMOVED_KEPT));
+        let superseded = (origin.generation < member.generation).then_some((member.since, SUPERSEDED_KEPT));
+        let removed = member.removed_at.map(|at| (at, REMOVED_KEPT));
         match superseded.or(removed) {
-            None => Wanted::Present,
-            Some((since, kept)) if now < since + kept => Wanted::Orphan { since, until: since + kept },
-            Some(_) => Wanted::Gone,
+            None => Retention::Present,
+            Some((since, kept)) if now < since + kept => Retention::Orphan { since, until: since + kept },
+            Some(_) => Retention::Gone,
         }
     }
 }
@@ -152,30 +151,40 @@ mod tests {
 
     #[test]
     #[expect(clippy::disallowed_methods, reason = "an origin for manual time")]
-    fn logs_come_with_the_roster_and_go_after_their_time() {
+    fn logs_follow_the_roster_and_expire_after_their_retention() {
         let start = Instant::now();
         let at = |seconds: u64| start + Duration::from_secs(seconds);
         let mut origins = Origins::new(start, boot("a", 5));
-        assert_eq!(origins.wanted(start, &boot("b", 1)), Wanted::Unknown);
-        origins.linked(start, &boot("b", 1));
-        assert_eq!(origins.wanted(start, &boot("b", 1)), Wanted::Unknown, "a link alone must not add a node");
-        origins.roster(start, &[boot("b", 1)], &[boot("b", 1).node, boot("x", 1).node]);
-        assert_eq!(origins.wanted(start, &boot("b", 1)), Wanted::Present);
+        assert_eq!(origins.retention(start, &boot("b", 1)), Retention::Unknown);
+        origins.handle_link(start, &boot("b", 1));
         assert_eq!(
-            origins.wanted(start, &boot("b", 2)),
-            Wanted::Unknown,
+            origins.retention(start, &boot("b", 1)),
+            Retention::Unknown,
+            "a link alone must not add a node"
+        );
+        origins.set_roster(start, &[boot("b", 1)], &[boot("b", 1).node, boot("x", 1).node]);
+        assert_eq!(origins.retention(start, &boot("b", 1)), Retention::Present);
+        assert_eq!(
+            origins.retention(start, &boot("b", 2)),
+            Retention::Unknown,
             "a newer generation must come from the roster or a link"
         );
         assert_eq!(origins.live().len(), 2);
-        origins.linked(at(1), &boot("b", 2));
-        assert_eq!(origins.wanted(at(1), &boot("b", 1)), Wanted::Orphan { since: at(1), until: at(61) });
-        assert_eq!(origins.wanted(at(61), &boot("b", 1)), Wanted::Gone);
-        origins.roster(at(70), &[], &[]);
-        assert_eq!(origins.wanted(at(669), &boot("b", 2)), Wanted::Orphan { since: at(70), until: at(670) });
+        origins.handle_link(at(1), &boot("b", 2));
+        assert_eq!(
+            origins.retention(at(1), &boot("b", 1)),
+            Retention::Orphan { since: at(1), until: at(61) }
+        );
+        assert_eq!(origins.retention(at(61), &boot("b", 1)), Retention::Gone);
+        origins.set_roster(at(70), &[], &[]);
+        assert_eq!(
+            origins.retention(at(669), &boot("b", 2)),
+            Retention::Orphan { since: at(70), until: at(670) }
+        );
         assert!(origins.is_alone() && !origins.is_member(&boot("b", 2).node));
         origins.forget(at(670));
-        assert_eq!(origins.wanted(at(670), &boot("b", 2)), Wanted::Unknown);
-        assert_eq!(origins.wanted(at(670), &boot("a", 5)), Wanted::Present);
-        assert_eq!(origins.wanted(at(670), &boot("a", 4)), Wanted::Gone);
+        assert_eq!(origins.retention(at(670), &boot("b", 2)), Retention::Unknown);
+        assert_eq!(origins.retention(at(670), &boot("a", 5)), Retention::Present);
+        assert_eq!(origins.retention(at(670), &boot("a", 4)), Retention::Gone);
     }
 }

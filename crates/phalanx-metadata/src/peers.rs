@@ -24,15 +24,15 @@ pub(crate) struct Peer {
     /// The version up to which the local log has been pushed to this peer.
     pub(crate) pushed: u64,
     /// The peer's digest that is waiting for a response.
-    pub(crate) asked: Option<Digest>,
+    pub(crate) pulling_from: Option<Digest>,
     /// Set if a digest must be sent to the peer. The value is whether the peer should pull in return.
-    pub(crate) ask: Option<bool>,
+    pub(crate) pending_pull: Option<bool>,
     /// Whether this node has pulled from the peer since the link came up.
-    is_greeted: bool,
+    has_pulled: bool,
     /// Whether this node has had everything that the peer offers, at some time since the link came up.
-    is_heard: bool,
+    is_synced: bool,
     /// Whether the peer offers everything, and holds back no restored records.
-    is_open: bool,
+    is_sharing_all: bool,
 }
 
 #[derive(Debug, Default)]
@@ -50,11 +50,11 @@ impl Peers {
     /// Adds a peer whose link came up, resetting its state because it may have restarted. Returns `false` if
     /// the table is full.
     pub(crate) fn up(&mut self, node: &NodeId, pushed: u64) -> bool {
-        let room = self.peers.len() < PEERS_MAX || self.peers.contains_key(node);
-        if room {
+        let has_capacity = self.peers.len() < PEERS_MAX || self.peers.contains_key(node);
+        if has_capacity {
             self.peers.insert(node.clone(), Peer { pushed, ..Peer::default() });
         }
-        room
+        has_capacity
     }
 
     pub(crate) fn down(&mut self, node: &NodeId) {
@@ -71,7 +71,7 @@ impl Peers {
     }
 
     /// Returns the peers in round-robin order, starting after the one that was served last.
-    pub(crate) fn in_turn(&self) -> Vec<NodeId> {
+    pub(crate) fn round_robin(&self) -> Vec<NodeId> {
         let Some(served) = &self.served else { return self.peers.keys().cloned().collect() };
         let after = self.peers.range((Bound::Excluded(served.clone()), Bound::Unbounded));
         after.chain(self.peers.range(..=served.clone())).map(|(node, _)| node.clone()).collect()
@@ -83,13 +83,13 @@ impl Peers {
 
     /// Schedules a pull from a peer, unless a pull from another peer is in flight. With `push_pull`, the peer
     /// also pulls in return.
-    pub(crate) fn pull(&mut self, now: Instant, from: &NodeId, both: bool) {
-        if self.pull.as_ref().is_some_and(|(asked, until)| asked != from && now < *until) {
+    pub(crate) fn pull(&mut self, now: Instant, from: &NodeId, push_pull: bool) {
+        if self.pull.as_ref().is_some_and(|(pulling_from, until)| pulling_from != from && now < *until) {
             return;
         }
         if let Some(peer) = self.peers.get_mut(from) {
-            peer.ask = Some(both || peer.ask == Some(true));
-            peer.is_greeted = true;
+            peer.pending_pull = Some(push_pull || peer.pending_pull == Some(true));
+            peer.has_pulled = true;
             self.pull = Some((from.clone(), now + ANSWER_WAIT));
         }
     }
@@ -99,50 +99,50 @@ impl Peers {
     }
 
     /// Returns the next peer that has not been pulled from since its link came up.
-    pub(crate) fn ungreeted(&self) -> Option<&NodeId> {
-        self.peers.iter().find(|(_, peer)| !peer.is_greeted).map(|(node, _)| node)
+    pub(crate) fn next_unpulled(&self) -> Option<&NodeId> {
+        self.peers.iter().find(|(_, peer)| !peer.has_pulled).map(|(node, _)| node)
     }
 
     /// Records that this node has everything that the peer offers.
-    pub(crate) fn heard(&mut self, node: &NodeId) {
+    pub(crate) fn mark_synced(&mut self, node: &NodeId) {
         if let Some(peer) = self.peers.get_mut(node) {
-            peer.is_heard = true;
+            peer.is_synced = true;
         }
     }
 
-    pub(crate) fn is_heard(&self, node: &NodeId) -> bool {
-        self.peers.get(node).is_some_and(|peer| peer.is_heard)
+    pub(crate) fn is_synced(&self, node: &NodeId) -> bool {
+        self.peers.get(node).is_some_and(|peer| peer.is_synced)
     }
 
     /// Marks all peers as not synced, so that each is pulled from again.
-    pub(crate) fn listen_anew(&mut self) {
+    pub(crate) fn reset_sync(&mut self) {
         for peer in self.peers.values_mut() {
-            (peer.is_greeted, peer.is_heard) = (false, false);
+            (peer.has_pulled, peer.is_synced) = (false, false);
         }
         self.pull = None;
     }
 
     /// Records whether a peer offers everything. When it stops holding back restored records, it must be
     /// synced with again.
-    pub(crate) fn opens(&mut self, node: &NodeId, is_open: bool) {
+    pub(crate) fn set_sharing_all(&mut self, node: &NodeId, is_sharing_all: bool) {
         if let Some(peer) = self.peers.get_mut(node) {
-            peer.is_heard &= peer.is_open || !is_open;
-            peer.is_open = is_open;
+            peer.is_synced &= peer.is_sharing_all || !is_sharing_all;
+            peer.is_sharing_all = is_sharing_all;
         }
     }
 
-    pub(crate) fn has_told_all(&self, node: &NodeId) -> bool {
-        self.peers.get(node).is_some_and(|peer| peer.is_heard && peer.is_open)
+    pub(crate) fn is_fully_synced(&self, node: &NodeId) -> bool {
+        self.peers.get(node).is_some_and(|peer| peer.is_synced && peer.is_sharing_all)
     }
 
     /// Schedules a digest to every peer, with a request to pull in return.
-    pub(crate) fn ask_all(&mut self) {
-        self.peers.values_mut().for_each(|peer| peer.ask = Some(true));
+    pub(crate) fn send_digest_to_all(&mut self) {
+        self.peers.values_mut().for_each(|peer| peer.pending_pull = Some(true));
     }
 
     /// Ends the pull from `from`, whose response has arrived.
-    pub(crate) fn answered(&mut self, from: &NodeId) {
-        self.pull = self.pull.take().filter(|(asked, _)| asked != from);
+    pub(crate) fn finish_pull(&mut self, from: &NodeId) {
+        self.pull = self.pull.take().filter(|(pulling_from, _)| pulling_from != from);
     }
 
     /// Excludes a log from pulls for `DECLINED_FOR`.
@@ -154,9 +154,9 @@ impl Peers {
     }
 
     /// Records that a log was rejected, and whether the cause was a future timestamp.
-    pub(crate) fn refuse(&mut self, origin: &Boot, for_stamps: bool) {
+    pub(crate) fn refuse(&mut self, origin: &Boot, for_timestamps: bool) {
         if self.refused.len() < LOGS_MAX || self.refused.contains_key(origin) {
-            self.refused.insert(origin.clone(), for_stamps);
+            self.refused.insert(origin.clone(), for_timestamps);
         }
     }
 
@@ -171,17 +171,17 @@ impl Peers {
     }
 
     /// Keeps only the recorded rejections of the logs for which `keep` returns `true`.
-    pub(crate) fn forget_refused(&mut self, is_told: impl Fn(&Boot) -> bool) {
-        self.refused.retain(|origin, _| is_told(origin));
+    pub(crate) fn retain_refused(&mut self, keep: impl Fn(&Boot) -> bool) {
+        self.refused.retain(|origin, _| keep(origin));
     }
 
     /// Includes a declined log in pulls again.
-    pub(crate) fn want(&mut self, origin: &Boot) {
+    pub(crate) fn undecline(&mut self, origin: &Boot) {
         self.declined.remove(origin);
     }
 
     /// Includes all declined logs in pulls again, because the roster or the time has changed.
-    pub(crate) fn forgive(&mut self) {
+    pub(crate) fn clear_declined(&mut self) {
         self.declined.clear();
     }
 

@@ -50,7 +50,7 @@ mod tests {
     use crate::Table;
 
     #[test]
-    fn keys_are_shared_out_and_only_the_lost_nodes_keys_move() {
+    fn keys_are_spread_evenly_and_only_those_of_a_lost_node_move() {
         let nodes: Vec<NodeId> = (0..4).map(|n| NodeId::new(&format!("node-{n}")).unwrap()).collect();
         let mut counts = [0; 4];
         for n in 0..4_000 {

@@ -41,7 +41,7 @@ pub(crate) enum Content {
 /// One log's record for one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Record {
-    pub(crate) stamp: Stamp,
+    pub(crate) timestamp: Stamp,
     pub(crate) order: Order,
     pub(crate) content: Content,
 }
@@ -53,7 +53,7 @@ impl Record {
     /// Returns the record's approximate memory use, which exceeds its size on the wire.
     pub(crate) fn bytes(&self, key: &Key) -> usize {
         let value = if let Content::Value(value) = &self.content { value.len() } else { 0 };
-        RECORD_OVERHEAD_BYTES + key.bytes() + self.stamp.writer.as_str().len() + value
+        RECORD_OVERHEAD_BYTES + key.bytes() + self.timestamp.writer.as_str().len() + value
     }
 
     pub(crate) fn is_vacant(&self) -> bool {
@@ -74,6 +74,8 @@ impl Record {
             Rule::LastWriter => Ordering::Equal,
             Rule::Greatest => self.order.cmp(&other.order),
         };
-        first.then_with(|| self.stamp.cmp(&other.stamp)).then_with(|| self.content.cmp(&other.content))
+        first
+            .then_with(|| self.timestamp.cmp(&other.timestamp))
+            .then_with(|| self.content.cmp(&other.content))
     }
 }

@@ -14,9 +14,9 @@ use phalanx_base::{Boot, planted};
 
 use crate::changes::Changes;
 use crate::config::{MetadataConfig, Rule};
-use crate::log::{Log, PartError};
+use crate::log::{DeltaError, Log};
 use crate::record::{Content, Order, Record, Stamp};
-use crate::wire::Part;
+use crate::wire::Delta;
 use crate::{Key, Table};
 
 /// The winning value of a key, with its timestamp and origin.
@@ -42,7 +42,7 @@ struct Merged {
     origin: Boot,
     holders: Vec<Boot>,
     /// Whether the winner is a restored record that is later than those in all logs.
-    is_remembered: bool,
+    is_restored: bool,
 }
 
 #[derive(Debug)]
@@ -51,7 +51,7 @@ pub(crate) struct Replica {
     config: MetadataConfig,
     logs: BTreeMap<Boot, Log>,
     merged: BTreeMap<Key, Merged>,
-    remembered: BTreeMap<Key, Record>,
+    restored: BTreeMap<Key, Record>,
     /// The number of restored records that are later than those in all logs.
     unconfirmed: usize,
     bytes: usize,
@@ -66,7 +66,7 @@ impl Replica {
             config,
             logs,
             merged: BTreeMap::new(),
-            remembered: BTreeMap::new(),
+            restored: BTreeMap::new(),
             unconfirmed: 0,
             bytes: 0,
             changes: Changes::default(),
@@ -123,8 +123,8 @@ impl Replica {
         Some(a.1.compare(a.0, b.1, b.0, self.rule(key.table())?))
     }
 
-    pub(crate) fn has_room(&self, key: &Key, record: &Record) -> bool {
-        self.own_log().has_room(key, record, self.bytes_free(), &self.config.limits)
+    pub(crate) fn has_capacity(&self, key: &Key, record: &Record) -> bool {
+        self.own_log().has_capacity(key, record, self.bytes_free(), &self.config.limits)
     }
 
     /// Appends a record to the local log, without checking the limits.
@@ -146,19 +146,19 @@ impl Replica {
     }
 
     /// Applies a delta of another origin's log. Nothing is changed on error.
-    pub(crate) fn apply(&mut self, part: &Part) -> Result<(), PartError> {
+    pub(crate) fn apply(&mut self, delta: &Delta) -> Result<(), DeltaError> {
         let bytes_free = self.bytes_free();
         let mut unknown = Log::default();
-        let known = self.logs.get_mut(&part.origin);
+        let known = self.logs.get_mut(&delta.origin);
         let is_new = known.is_none();
         let log = known.unwrap_or(&mut unknown);
         let before = log.bytes();
-        let changed = log.apply(part, bytes_free, &self.config.limits)?;
+        let changed = log.apply(delta, bytes_free, &self.config.limits)?;
         self.bytes = self.bytes - before + log.bytes();
         if is_new {
-            self.logs.insert(part.origin.clone(), unknown);
+            self.logs.insert(delta.origin.clone(), unknown);
         }
-        changed.iter().for_each(|key| self.merge(&part.origin, key));
+        changed.iter().for_each(|key| self.merge(&delta.origin, key));
         Ok(())
     }
 
@@ -170,25 +170,25 @@ impl Replica {
     }
 
     /// Replaces the set of restored records.
-    pub(crate) fn remember(&mut self, records: BTreeMap<Key, Record>) {
+    pub(crate) fn set_restored(&mut self, records: BTreeMap<Key, Record>) {
         let own = self.own.clone();
-        let former = std::mem::replace(&mut self.remembered, records);
-        let keys: BTreeSet<Key> = former.into_keys().chain(self.remembered.keys().cloned()).collect();
+        let former = std::mem::replace(&mut self.restored, records);
+        let keys: BTreeSet<Key> = former.into_keys().chain(self.restored.keys().cloned()).collect();
         keys.iter().for_each(|key| self.merge(&own, key));
     }
 
     /// Returns the restored records.
-    pub(crate) fn remembered(&self) -> &BTreeMap<Key, Record> {
-        &self.remembered
+    pub(crate) fn restored(&self) -> &BTreeMap<Key, Record> {
+        &self.restored
     }
 
     /// Returns whether the restored record of `key` is later than those in all logs.
     pub(crate) fn is_unconfirmed(&self, key: &Key) -> bool {
-        self.merged.get(key).is_some_and(|merged| merged.is_remembered)
+        self.merged.get(key).is_some_and(|merged| merged.is_restored)
     }
 
     /// Returns whether any restored record is later than those in all logs, and thus not yet replicated.
-    pub(crate) fn holds_back(&self) -> bool {
+    pub(crate) fn has_unconfirmed(&self) -> bool {
         self.unconfirmed > 0
     }
 
@@ -199,36 +199,36 @@ impl Replica {
     /// Recomputes the winner of `key` after the log of `origin` has changed.
     fn merge(&mut self, origin: &Boot, key: &Key) {
         let Some(rule) = self.rule(key.table()) else { return };
-        let of = |boot: &Boot| {
+        let record_in = |boot: &Boot| {
             let record = self.logs.get(boot).and_then(|log| log.record(key));
             record.filter(|record| !record.is_vacant())
         };
         let mut holders =
             self.merged.get_mut(key).map(|merged| std::mem::take(&mut merged.holders)).unwrap_or_default();
         holders.retain(|holder| holder != origin);
-        if of(origin).is_some() {
+        if record_in(origin).is_some() {
             // Nearly every key has a single holder, so avoid spare capacity.
             holders.reserve_exact(1);
             holders.push(origin.clone());
         }
-        let records = holders.iter().filter_map(|holder| Some((holder, of(holder)?)));
+        let records = holders.iter().filter_map(|holder| Some((holder, record_in(holder)?)));
         let best = records.max_by(|a, b| a.1.compare(a.0, b.1, b.0, rule).then_with(|| a.0.cmp(b.0)));
-        let remembered = self.remembered.get(key).filter(|_| !planted!("nothing-remembered"));
-        let remembered = remembered.filter(|remembered| {
-            best.is_none_or(|(holder, best)| remembered.compare(&self.own, best, holder, rule).is_gt())
+        let restored = self.restored.get(key).filter(|_| !planted!("nothing-remembered"));
+        let restored = restored.filter(|restored| {
+            best.is_none_or(|(holder, best)| restored.compare(&self.own, best, holder, rule).is_gt())
         });
-        let is_remembered = remembered.is_some();
-        let best = remembered.map(|record| (&self.own, record)).or(best);
+        let is_restored = restored.is_some();
+        let best = restored.map(|record| (&self.own, record)).or(best);
         let best = best.map(|(holder, record)| (holder.clone(), record.clone()));
         let before = self.merged.get(key).map(|merged| &merged.winner);
         if before.and_then(visible) != best.as_ref().and_then(|(_, record)| visible(record)) {
             self.changes.push(key);
         }
-        let was_remembered = self.merged.get(key).is_some_and(|merged| merged.is_remembered);
-        self.unconfirmed = self.unconfirmed + usize::from(is_remembered) - usize::from(was_remembered);
+        let was_restored = self.merged.get(key).is_some_and(|merged| merged.is_restored);
+        self.unconfirmed = self.unconfirmed + usize::from(is_restored) - usize::from(was_restored);
         match best {
             Some((origin, winner)) => {
-                self.merged.insert(key.clone(), Merged { winner, origin, holders, is_remembered });
+                self.merged.insert(key.clone(), Merged { winner, origin, holders, is_restored });
             }
             None => {
                 self.merged.remove(key);
@@ -240,15 +240,15 @@ impl Replica {
 impl Merged {
     fn entry<'a>(&'a self, key: &'a Key) -> Option<Entry<'a>> {
         let value = visible(&self.winner)?.0;
-        let Record { stamp, order, .. } = &self.winner;
-        Some(Entry { key, value, stamp, order: *order, origin: &self.origin })
+        let Record { timestamp, order, .. } = &self.winner;
+        Some(Entry { key, value, stamp: timestamp, order: *order, origin: &self.origin })
     }
 }
 
 /// Returns the fields of a record that readers see, or `None` for a tombstone or vacant record.
 fn visible(record: &Record) -> Option<(&Bytes, &Stamp, Order)> {
     match &record.content {
-        Content::Value(value) => Some((value, &record.stamp, record.order)),
+        Content::Value(value) => Some((value, &record.timestamp, record.order)),
         Content::Removed | Content::Vacant => None,
     }
 }

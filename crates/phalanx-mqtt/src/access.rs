@@ -88,7 +88,7 @@ impl Rule {
         &self.filter
     }
 
-    fn filter_of(&self, client: &str) -> Option<Filter> {
+    fn filter_for(&self, client: &str) -> Option<Filter> {
         if !self.filter.contains("%c") {
             return Filter::new(&self.filter).ok();
         }
@@ -163,7 +163,7 @@ pub enum Readable {
 
 impl Permit {
     fn add(&mut self, rule: &Rule, client: &str) {
-        let Some(filter) = rule.filter_of(client) else { return };
+        let Some(filter) = rule.filter_for(client) else { return };
         if rule.action != Action::Subscribe {
             self.publish.push(filter.clone());
         }
@@ -198,21 +198,21 @@ impl Permit {
         if self.subscribe.iter().any(|filter| filter.covers(wanted)) {
             return Readable::Whole;
         }
-        let mut parts = Vec::<Filter>::new();
-        for part in self.subscribe.iter().filter_map(|filter| common(filter, wanted)) {
-            if !parts.iter().any(|other| other.covers(&part)) {
-                parts.retain(|other| !part.covers(other));
-                parts.push(part);
+        let mut allowed = Vec::<Filter>::new();
+        for overlap in self.subscribe.iter().filter_map(|filter| intersection(filter, wanted)) {
+            if !allowed.iter().any(|other| other.covers(&overlap)) {
+                allowed.retain(|other| !overlap.covers(other));
+                allowed.push(overlap);
             }
         }
-        if parts.is_empty() { Readable::Nothing } else { Readable::Partly(parts) }
+        if allowed.is_empty() { Readable::Nothing } else { Readable::Partly(allowed) }
     }
 }
 
 /// Returns a filter for the topics that both filters match, or `None` if there are none.
-fn common(one: &Filter, other: &Filter) -> Option<Filter> {
-    let is_apart = |a: &Filter, b: &Filter| a.begins_with_wildcard() && b.as_str().starts_with('$');
-    if is_apart(one, other) || is_apart(other, one) {
+fn intersection(one: &Filter, other: &Filter) -> Option<Filter> {
+    let is_disjoint = |a: &Filter, b: &Filter| a.begins_with_wildcard() && b.as_str().starts_with('$');
+    if is_disjoint(one, other) || is_disjoint(other, one) {
         return None;
     }
     let (mut ours, mut theirs) = (one.as_str().split('/'), other.as_str().split('/'));
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_has_its_own_topics_and_nothing_else() {
+    fn client_can_access_only_its_own_topics_by_default() {
         let permit = Rules::default().permit("lamp", &Identity::default());
         assert!(permit.may_publish(&topic("clients/lamp/on")) && permit.may_read(&topic("clients/lamp")));
         assert!(!permit.may_publish(&topic("clients/door/on")) && !permit.may_read(&topic("a")));
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_count_for_whom_and_what_they_name() {
+    fn rules_apply_only_to_their_subject_and_action() {
         let rules = rules(&[
             (Who::Anyone, Action::Subscribe, "news/#"),
             (Who::Client("lamp".into()), Action::Publish, "light/%c"),
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn a_worker_has_its_own_topics_and_what_rules_for_workers_allow() {
+    fn worker_gets_its_own_topics_and_only_worker_rules() {
         let rules = rules(&[
             (Who::Anyone, Action::Both, "news/#"),
             (Who::Client("w1".into()), Action::Both, "light"),
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_filter_is_readable_whole_partly_or_not_at_all() {
+    fn filter_is_fully_partly_or_not_readable() {
         let permit = rules(&[(Who::Anyone, Action::Subscribe, "a/+/c")]).permit("x", &Identity::default());
         let partly = |filter| Readable::Partly(vec![Filter::new(filter).unwrap()]);
         for (filter, readable) in [
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn topics_of_the_cluster_are_closed_to_open_clients() {
+    fn reserved_topics_are_denied_to_unrestricted_clients() {
         let permit = Rules::default().permit("x", &Identity { user: None, is_open: true });
         assert!(permit.may_publish(&topic("a")) && permit.may_read(&topic("a")));
         assert!(!permit.may_publish(&topic("$SYS/a")) && !permit.may_read(&topic("$SYS/a")));

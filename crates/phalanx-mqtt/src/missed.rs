@@ -11,12 +11,12 @@ const TOPIC: &str = "$workers/missed";
 
 /// Returns the number of dropped messages if this message is such a notification.
 pub(crate) fn count(topic: &TopicName, payload: &Bytes) -> Option<u64> {
-    let is_it = topic.as_str() == TOPIC;
-    is_it.then(|| std::str::from_utf8(payload).ok()?.parse().ok()).flatten()
+    let is_notification = topic.as_str() == TOPIC;
+    is_notification.then(|| std::str::from_utf8(payload).ok()?.parse().ok()).flatten()
 }
 
 /// Encodes a notification that `count` messages were dropped.
-pub(crate) fn tell(out: &mut BytesMut, count: u64) {
+pub(crate) fn encode(out: &mut BytesMut, count: u64) {
     let Ok(topic) = TopicName::new(TOPIC) else { return };
     let message = Message::new(topic, count.to_string());
     let publish = Outgoing {

@@ -2,7 +2,7 @@
 //! not use such IDs.
 
 /// The prefix of the client IDs that are reserved for workers.
-const BEGIN: &str = "$workers/";
+const ID_PREFIX: &str = "$workers/";
 
 /// The highest client number on a worker. Each client can make its control node buffer a few megabytes.
 const NUMBER_MAX: u32 = 255;
@@ -23,14 +23,14 @@ impl WorkerClient {
     /// is empty or contains a slash.
     #[must_use]
     pub fn new(worker: &str, number: u32) -> Option<Self> {
-        let is_one = !worker.is_empty() && !worker.contains('/') && number <= NUMBER_MAX;
-        is_one.then(|| Self { worker: worker.to_owned(), number })
+        let is_valid = !worker.is_empty() && !worker.contains('/') && number <= NUMBER_MAX;
+        is_valid.then(|| Self { worker: worker.to_owned(), number })
     }
 
     /// Parses a client ID. Returns `None` if it is not the ID of a worker's client.
     #[must_use]
     pub fn of(id: &str) -> Option<Self> {
-        let (worker, number) = id.strip_prefix(BEGIN)?.split_once('/')?;
+        let (worker, number) = id.strip_prefix(ID_PREFIX)?.split_once('/')?;
         let client = Self::new(worker, number.parse().ok()?)?;
         // Reject non-canonical numbers such as `012` and `+1`.
         (client.id() == id).then_some(client)
@@ -39,13 +39,13 @@ impl WorkerClient {
     /// Returns whether a client ID is reserved for workers.
     #[must_use]
     pub fn is_reserved(id: &str) -> bool {
-        id.starts_with(BEGIN)
+        id.starts_with(ID_PREFIX)
     }
 
     /// Returns the MQTT client ID, such as `$workers/w-7/12`.
     #[must_use]
     pub fn id(&self) -> String {
-        format!("{BEGIN}{}/{}", self.worker, self.number)
+        format!("{ID_PREFIX}{}/{}", self.worker, self.number)
     }
 
     /// Returns the name of the worker that the client runs on.
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_names_one_client_of_one_worker() {
+    fn client_id_identifies_one_client_of_one_worker() {
         let client = WorkerClient::new("w-7", 12).unwrap();
         assert_eq!((client.id().as_str(), client.worker()), ("$workers/w-7/12", "w-7"));
         assert_eq!(WorkerClient::of(&client.id()), Some(client));

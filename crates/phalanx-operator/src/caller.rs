@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use phalanx::{Control, JobName, NodeId, Passport, PassportKind, Right, Rights};
+use phalanx::{Certificate, CertificateKind, Control, JobName, NodeId, OperatorRole, Permissions};
 use phalanx_jobs::{Ended, GatewayGuard, GatewayUse, TaskUse};
 
-use crate::audit::{AuditLog, Deed};
+use crate::audit::{AuditEvent, AuditLog};
 use crate::channel::Channel;
 use crate::denied::Denied;
-use crate::needs::{Asked, Needs, is_optional, of_use, passed_on};
+use crate::permissions::{AnyRequest, Requirement, forwarded_request, gateway_requirement, is_optional};
 use crate::{Failure, FailureKind, Operated, Reply, Request, Visitor};
 
 /// The audit name of every operator who authenticated with the cluster's secret.
@@ -20,38 +20,39 @@ const SECRET: &str = "secret";
 pub(crate) struct Caller {
     who: String,
     from: String,
-    passport: Option<Arc<Passport>>,
+    certificate: Option<Arc<Certificate>>,
     /// The operator's permissions, or `None` if they are unrestricted.
-    rights: Option<Rights>,
+    permissions: Option<Permissions>,
 }
 
 impl Caller {
-    pub(crate) fn of(channel: &Channel) -> Self {
+    pub(crate) fn from_channel(channel: &Channel) -> Self {
         match channel {
             Channel::Socket(framed) => {
                 let user = framed.get_ref().peer_cred().map(|user| user.uid().to_string());
                 let who = format!("uid:{}", user.as_deref().unwrap_or("unknown"));
-                Self { who, from: "socket".to_owned(), passport: None, rights: None }
+                Self { who, from: "socket".to_owned(), certificate: None, permissions: None }
             }
             Channel::Network(stream) => {
-                let passport = stream.passport().cloned();
-                let who = passport.as_ref().map_or(SECRET, |passport| passport.name.as_str()).to_owned();
+                let certificate = stream.passport().cloned();
+                let who =
+                    certificate.as_ref().map_or(SECRET, |certificate| certificate.name.as_str()).to_owned();
                 let from = stream.remote().map_or_else(String::new, |remote| remote.to_string());
-                let rights = passport.as_ref().and_then(|passport| passport.rights.clone());
-                Self { who, from, passport, rights }
+                let permissions = certificate.as_ref().and_then(|certificate| certificate.rights.clone());
+                Self { who, from, certificate, permissions }
             }
         }
     }
 
     /// Returns the caller for a user that the embedding application has authenticated.
-    pub(crate) fn visitor(user: &Visitor) -> Self {
-        let Visitor { name, rights, from } = user.clone();
-        Self { who: name, from, passport: None, rights: Some(rights) }
+    pub(crate) fn from_user(user: &Visitor) -> Self {
+        let Visitor { name, permissions, from } = user.clone();
+        Self { who: name, from, certificate: None, permissions: Some(permissions) }
     }
 
     /// Returns the certificate or invitation that the caller authenticated with, if any.
-    pub(crate) fn passport(&self) -> Option<&Passport> {
-        self.passport.as_deref()
+    pub(crate) fn certificate(&self) -> Option<&Certificate> {
+        self.certificate.as_deref()
     }
 
     /// Returns the caller's name as it appears in the audit log.
@@ -61,46 +62,49 @@ impl Caller {
 
     /// Returns the caller's permissions, or `None` for an unrestricted caller, who used the secret or the
     /// local socket.
-    pub(crate) fn rights(&self) -> Option<&Rights> {
-        self.rights.as_ref()
+    pub(crate) fn permissions(&self) -> Option<&Permissions> {
+        self.permissions.as_ref()
     }
 
-    pub(crate) fn deed(&self, action: &'static str, object: String, is_call: bool) -> Deed {
-        Deed { who: self.who.clone(), from: self.from.clone(), action, object, is_call }
+    pub(crate) fn audit_event(&self, action: &'static str, object: String, is_call: bool) -> AuditEvent {
+        AuditEvent { who: self.who.clone(), from: self.from.clone(), action, object, is_call }
     }
 
-    fn may_run(&self, class: &str) -> Result<(), Failure> {
-        match self.rights() {
-            Some(rights) if !rights.may_run(class) => Err(self.denied(Right::Run, Some(class))),
+    fn check_class(&self, class: &str) -> Result<(), Failure> {
+        match self.permissions() {
+            Some(permissions) if !permissions.may_run(class) => {
+                Err(self.denied(OperatorRole::Run, Some(class)))
+            }
             _ => Ok(()),
         }
     }
 
-    fn denied(&self, needs: Right, class: Option<&str>) -> Failure {
-        Failure::new(FailureKind::Refused, Denied::new(&self.who, needs, class).to_string())
+    fn denied(&self, required: OperatorRole, class: Option<&str>) -> Failure {
+        Failure::new(FailureKind::Refused, Denied::new(&self.who, required, class).to_string())
     }
 
     /// Checks that the caller meets `required`, except for checks that need to look up a job's class.
-    fn check(&self, needs: &Needs) -> Result<(), Failure> {
-        let is_invited = self.passport().is_some_and(|passport| passport.kind != PassportKind::Passport);
-        match needs {
-            Needs::Invitation if is_invited => Ok(()),
-            Needs::Invitation => {
-                let words =
+    fn check(&self, required: &Requirement) -> Result<(), Failure> {
+        let is_invited =
+            self.certificate().is_some_and(|certificate| certificate.kind != CertificateKind::Passport);
+        match required {
+            Requirement::Invitation if is_invited => Ok(()),
+            Requirement::Invitation => {
+                let message =
                     "cannot log in without an invitation: create one with `phalanx invite operator NAME`";
-                Err(Failure::new(FailureKind::Refused, words))
+                Err(Failure::new(FailureKind::Refused, message))
             }
             _ if is_invited => {
-                let words =
+                let message =
                     "an invitation can only be exchanged for a certificate: pass its file to `phalanx login`";
-                Err(Failure::new(FailureKind::Refused, words))
+                Err(Failure::new(FailureKind::Refused, message))
             }
-            Needs::Right(right) => match self.rights() {
-                Some(rights) if rights.right() < *right => Err(self.denied(*right, None)),
+            Requirement::Role(role) => match self.permissions() {
+                Some(permissions) if permissions.right() < *role => Err(self.denied(*role, None)),
                 _ => Ok(()),
             },
-            Needs::Class(class) | Needs::JobOf(_, class) => self.may_run(class),
-            Needs::Job(_) => self.check(&Needs::Right(Right::Run)),
+            Requirement::Class(class) | Requirement::JobAndClass(_, class) => self.check_class(class),
+            Requirement::Job(_) => self.check(&Requirement::Role(OperatorRole::Run)),
         }
     }
 
@@ -108,24 +112,26 @@ impl Caller {
     ///
     /// # Errors
     /// Returns a [`Failure`] if not. If a permission is missing, its message is that of [`Denied`].
-    pub(crate) async fn admit(&self, node: &Operated, asked: &Asked) -> Result<(), Failure> {
-        let needs = asked.needs();
-        self.check(&needs)?;
-        let (Needs::Job(name) | Needs::JobOf(name, _), Operated::Control(control)) = (&needs, node) else {
+    pub(crate) async fn authorize(&self, node: &Operated, request: &AnyRequest) -> Result<(), Failure> {
+        let required = request.requirement();
+        self.check(&required)?;
+        let (Requirement::Job(name) | Requirement::JobAndClass(name, _), Operated::Control(control)) =
+            (&required, node)
+        else {
             return Ok(());
         };
-        match self.rights().and_then(Rights::classes) {
+        match self.permissions().and_then(Permissions::classes) {
             // Changing a job stops its current tasks, so the caller also needs the job's current class.
-            Some(_) => class_of_job(control, name).await.map_or(Ok(()), |class| self.may_run(&class)),
+            Some(_) => class_of_job(control, name).await.map_or(Ok(()), |class| self.check_class(&class)),
             None => Ok(()),
         }
     }
 
     /// Removes a job's body from `reply` unless the caller may run the job's class. A body may contain
     /// passwords.
-    pub(crate) fn hide(&self, mut reply: Reply) -> Reply {
+    pub(crate) fn redact(&self, mut reply: Reply) -> Reply {
         if let Reply::Job(job) = &mut reply
-            && self.rights().is_some_and(|rights| !rights.may_run(&job.spec.class.name))
+            && self.permissions().is_some_and(|permissions| !permissions.may_run(&job.spec.class.name))
         {
             job.spec.body = Bytes::new();
         }
@@ -137,13 +143,13 @@ async fn class_of_job(control: &Control, name: &JobName) -> Option<String> {
     control.jobs().job(name).await.map(|job| job.spec.class.name)
 }
 
-impl Asked {
+impl AnyRequest {
     /// Returns the action and object for the audit log. Returns `None` for a read-only request, and for
     /// `Calls`, whose calls are audited individually.
-    pub(crate) fn deed(&self) -> Option<(&'static str, String)> {
+    pub(crate) fn audit_action(&self) -> Option<(&'static str, String)> {
         match self {
-            Self::First(request) => {
-                let action = request.changes()?;
+            Self::V1(request) => {
+                let action = request.action()?;
                 let object = match request {
                     Request::Join(addresses) => {
                         addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
@@ -158,7 +164,7 @@ impl Asked {
                 };
                 Some((action, object))
             }
-            Self::Later(request) => request.changes(),
+            Self::V2(request) => request.action(),
         }
     }
 }
@@ -171,35 +177,37 @@ pub(crate) struct CallGuard {
 
 impl GatewayGuard for CallGuard {
     fn wants_classes(&self) -> bool {
-        self.caller.rights().and_then(Rights::classes).is_some()
+        self.caller.permissions().and_then(Permissions::classes).is_some()
     }
 
-    fn begin(&self, worker: &NodeId, asked: &GatewayUse<'_>) -> Result<Ended, String> {
-        let needs = of_use(asked);
-        let admitted = self.caller.check(&needs);
-        if let (Err(failure), true) = (&admitted, is_optional(asked)) {
+    fn begin(&self, worker: &NodeId, call: &GatewayUse<'_>) -> Result<Ended, String> {
+        let required = gateway_requirement(call);
+        let authorized = self.caller.check(&required);
+        if let (Err(failure), true) = (&authorized, is_optional(call)) {
             return Err(failure.message.clone());
         }
-        let passed_on = passed_on(asked).map(|question| question.deed());
+        let forwarded_action = forwarded_request(call).map(|request| request.audit_action());
         // Read-only calls are not audited.
-        let only_shows = needs == Needs::Right(Right::Read) || passed_on == Some(None) || is_optional(asked);
-        if admitted.is_ok() && only_shows {
+        let is_read_only = required == Requirement::Role(OperatorRole::Read)
+            || forwarded_action == Some(None)
+            || is_optional(call);
+        if authorized.is_ok() && is_read_only {
             return Ok(Box::new(|_| {}));
         }
-        let (action, object) = passed_on.flatten().unwrap_or_else(|| told(worker, asked));
-        let deed = self.caller.deed(action, object, true);
-        if let Err(failure) = admitted {
-            self.audit.note_denied(&deed);
+        let (action, object) = forwarded_action.flatten().unwrap_or_else(|| describe_call(worker, call));
+        let event = self.caller.audit_event(action, object, true);
+        if let Err(failure) = authorized {
+            self.audit.record_denied(&event);
             return Err(failure.message);
         }
-        let begun = self.audit.begin(deed)?;
-        Ok(Box::new(|is_done| begun.end(is_done)))
+        let pending = self.audit.begin(event)?;
+        Ok(Box::new(|is_success| pending.end(is_success)))
     }
 }
 
 /// Returns the action and object of a call for the audit log.
-fn told(worker: &NodeId, asked: &GatewayUse<'_>) -> (&'static str, String) {
-    match asked {
+fn describe_call(worker: &NodeId, call: &GatewayUse<'_>) -> (&'static str, String) {
+    match call {
         GatewayUse::Request { class, .. } => ("call", format!("{worker} {class}")),
         GatewayUse::Start { class, .. } => ("start_task", format!("{worker} {class}")),
         GatewayUse::Task { task, how, .. } => {

@@ -11,7 +11,7 @@ use tokio::net::UnixStream;
 use tokio::time::timeout;
 use tokio_util::codec::Framed;
 
-use crate::codec::Messages;
+use crate::codec::MessageCodec;
 use crate::frames;
 use crate::limits::{REPLY_BYTES_MAX, REQUEST_BYTES_MAX};
 use crate::wire::WireError;
@@ -22,23 +22,23 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 /// One end of a connection between an operator and a node.
 pub(crate) enum Channel {
     /// A Unix socket with length-prefixed messages.
-    Socket(Box<Framed<UnixStream, Messages>>),
+    Socket(Box<Framed<UnixStream, MessageCodec>>),
     /// A stream on a network link, which does its own framing.
     Network(Box<OperatorStream>),
 }
 
 impl Channel {
     /// Wraps the operator's end of a Unix socket. An oversized message ends the connection, at either end.
-    pub(crate) fn of_operator(socket: UnixStream) -> Self {
-        Self::over(socket, Messages::new(REPLY_BYTES_MAX, REQUEST_BYTES_MAX))
+    pub(crate) fn operator_end(socket: UnixStream) -> Self {
+        Self::from_socket(socket, MessageCodec::new(REPLY_BYTES_MAX, REQUEST_BYTES_MAX))
     }
 
     /// Wraps the node's end of a Unix socket.
-    pub(crate) fn of_node(socket: UnixStream) -> Self {
-        Self::over(socket, Messages::new(REQUEST_BYTES_MAX, REPLY_BYTES_MAX))
+    pub(crate) fn node_end(socket: UnixStream) -> Self {
+        Self::from_socket(socket, MessageCodec::new(REQUEST_BYTES_MAX, REPLY_BYTES_MAX))
     }
 
-    fn over(socket: UnixStream, messages: Messages) -> Self {
+    fn from_socket(socket: UnixStream, messages: MessageCodec) -> Self {
         let mut framed = Framed::new(socket, messages);
         framed.set_backpressure_boundary(REPLY_BYTES_MAX);
         Self::Socket(Box::new(framed))
@@ -80,17 +80,17 @@ impl Channel {
 mod tests {
     use super::*;
 
-    async fn passes(from: &mut Channel, to: &mut Channel, bytes: usize) -> bool {
-        let (sent, came) = tokio::join!(from.send(vec![7; bytes].into()), to.receive());
-        sent.is_ok() && came.unwrap().is_some_and(|came| came.len() == bytes)
+    async fn is_delivered(from: &mut Channel, to: &mut Channel, bytes: usize) -> bool {
+        let (sent, received) = tokio::join!(from.send(vec![7; bytes].into()), to.receive());
+        sent.is_ok() && received.unwrap().is_some_and(|received| received.len() == bytes)
     }
 
     #[tokio::test]
-    async fn questions_and_answers_pass_up_to_the_cap_of_each() {
+    async fn requests_and_replies_are_delivered_up_to_their_size_limits() {
         let (near, far) = UnixStream::pair().unwrap();
-        let (mut operator, mut node) = (Channel::of_operator(near), Channel::of_node(far));
-        assert!(passes(&mut operator, &mut node, REQUEST_BYTES_MAX).await);
-        assert!(passes(&mut node, &mut operator, REPLY_BYTES_MAX).await);
+        let (mut operator, mut node) = (Channel::operator_end(near), Channel::node_end(far));
+        assert!(is_delivered(&mut operator, &mut node, REQUEST_BYTES_MAX).await);
+        assert!(is_delivered(&mut node, &mut operator, REPLY_BYTES_MAX).await);
         assert!(operator.send(vec![7; REQUEST_BYTES_MAX + 1].into()).await.is_err());
         assert!(node.send(vec![7; REPLY_BYTES_MAX + 1].into()).await.is_err());
     }

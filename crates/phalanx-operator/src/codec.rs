@@ -7,12 +7,12 @@ use tokio_util::codec::{Decoder, Encoder, LengthDelimitedCodec};
 
 /// A codec for messages with a four-byte length prefix. Each direction has its own size limit, because
 /// replies can be longer than requests.
-pub(crate) struct Messages {
+pub(crate) struct MessageCodec {
     incoming: LengthDelimitedCodec,
     outgoing: LengthDelimitedCodec,
 }
 
-impl Messages {
+impl MessageCodec {
     pub(crate) fn new(incoming_bytes_max: usize, outgoing_bytes_max: usize) -> Self {
         let codec = |bytes_max| LengthDelimitedCodec::builder().max_frame_length(bytes_max).new_codec();
         Self { incoming: codec(incoming_bytes_max), outgoing: codec(outgoing_bytes_max) }
@@ -25,7 +25,7 @@ impl Messages {
     }
 }
 
-impl Decoder for Messages {
+impl Decoder for MessageCodec {
     type Item = BytesMut;
     type Error = io::Error;
 
@@ -34,7 +34,7 @@ impl Decoder for Messages {
     }
 }
 
-impl Encoder<Bytes> for Messages {
+impl Encoder<Bytes> for MessageCodec {
     type Error = io::Error;
 
     fn encode(&mut self, message: Bytes, to: &mut BytesMut) -> io::Result<()> {

@@ -2,13 +2,13 @@
 
 use std::str::FromStr;
 
-use phalanx::Right;
+use phalanx::OperatorRole;
 
 /// The phrase that identifies a [`Denied`] message. Released versions parse these fragments, so they must not
 /// change.
 const LACKS: &str = " lacks the right ";
 const FOR_CLASS: &str = " for the class ";
-const WHO_GIVES_IT: &str = "; an operator who may admin can give it: `phalanx invite operator ";
+const REMEDY: &str = "; an operator who may admin can give it: `phalanx invite operator ";
 
 /// The command that every permission or certificate refusal suggests, and by which clients recognize one.
 const INVITATION: &str = "`phalanx invite operator ";
@@ -17,19 +17,19 @@ const INVITATION: &str = "`phalanx invite operator ";
 ///
 /// The error is transmitted as its message. Use [`of`](Self::of) to parse it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{who}{LACKS}{needs}{}{WHO_GIVES_IT}{who} --role {needs}`", .class.as_ref().map_or(String::new(), |class| format!("{FOR_CLASS}{class}")))]
+#[error("{who}{LACKS}{needs}{}{REMEDY}{who} --role {needs}`", .class.as_ref().map_or(String::new(), |class| format!("{FOR_CLASS}{class}")))]
 #[non_exhaustive]
 pub struct Denied {
     /// The name of the operator.
     pub who: String,
     /// The role that the request requires.
-    pub needs: Right,
+    pub needs: OperatorRole,
     /// The job class that the operator may not run, if the refusal concerns a class.
     pub class: Option<String>,
 }
 
 impl Denied {
-    pub(crate) fn new(who: &str, needs: Right, class: Option<&str>) -> Self {
+    pub(crate) fn new(who: &str, needs: OperatorRole, class: Option<&str>) -> Self {
         Self { who: who.to_owned(), needs, class: class.map(str::to_owned) }
     }
 
@@ -38,12 +38,12 @@ impl Denied {
     #[must_use]
     pub fn of(text: &str) -> Option<Self> {
         let (who, rest) = text.split_once(LACKS)?;
-        let (lacks, _) = rest.split_once(WHO_GIVES_IT)?;
+        let (lacks, _) = rest.split_once(REMEDY)?;
         let (needs, class) = match lacks.split_once(FOR_CLASS) {
             Some((needs, class)) => (needs, Some(class)),
             None => (lacks, None),
         };
-        Some(Self::new(who, Right::from_str(needs).ok()?, class))
+        Some(Self::new(who, OperatorRole::from_str(needs).ok()?, class))
     }
 
     /// Returns whether an error text reports a missing permission, or a missing or invalid certificate.
@@ -58,16 +58,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn its_text_says_what_is_missing_and_who_can_give_it() {
+    fn message_names_the_missing_role_and_round_trips() {
         for class in [None, Some("driver.files")] {
-            for needs in Right::ALL {
+            for needs in OperatorRole::ALL {
                 let denied = Denied::new("night", needs, class);
                 assert_eq!(Denied::of(&denied.to_string()), Some(denied.clone()));
                 assert!(Denied::is_told_by(&denied.to_string()));
             }
         }
         assert_eq!(
-            Denied::new("night", Right::Run, Some("process")).to_string(),
+            Denied::new("night", OperatorRole::Run, Some("process")).to_string(),
             "night lacks the right run for the class process; an operator who may admin can give it: \
              `phalanx invite operator night --role run`"
         );

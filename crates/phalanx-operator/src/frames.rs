@@ -10,9 +10,9 @@ use phalanx_jobs::{CarrierLost, FrameSink, FrameSource, Stream};
 use tokio::net::UnixStream;
 use tokio_util::codec::Framed;
 
-use crate::codec::Messages;
+use crate::codec::MessageCodec;
 
-type Connection = Framed<UnixStream, Messages>;
+type Connection = Framed<UnixStream, MessageCodec>;
 
 /// Converts a socket connection into a frame stream, after both ends have agreed to switch.
 pub(crate) fn over_socket(mut connection: Connection) -> Stream {

@@ -1,45 +1,45 @@
 #![doc = include_str!("../README.md")]
 
-mod answer;
-mod at_once;
 mod audit;
+mod authenticated_user;
 mod caller;
 mod calls;
+mod certificates;
 mod channel;
 mod client;
 mod codec;
+mod convert;
 mod denied;
 mod discovery;
 mod doctor;
-mod door;
 mod event;
 mod event_page;
 mod failure;
 #[cfg(feature = "json")]
 #[doc(hidden)]
 pub mod forms;
+mod forwarded;
 mod frames;
+mod handler;
+mod in_process;
 mod job;
 mod limits;
 mod message;
 mod missing;
 mod mqtt;
-mod needs;
 mod node;
 mod notice;
-mod operated;
 mod page;
-mod passports;
-mod questions;
+mod permissions;
+mod poll_now;
 mod readiness;
+mod served_node;
 mod server;
 mod socket;
 mod status;
 mod subscription;
-mod tell;
 mod tokens;
 mod topics;
-mod visitor;
 mod wire;
 
 pub use audit::{AuditEntry, AuditLog, AuditResult};
@@ -47,11 +47,13 @@ pub use calls::Calls;
 pub use client::{AskError, Client, ConnectError, EventStream, MessageStream, Told};
 pub use denied::Denied;
 pub use doctor::{Facts, Finding, JobFacts, examine};
-pub use door::Door;
 pub use event::{EventKind, TaskTold, ToldEvent};
+pub use in_process::Door;
 /// The former name of [`ToldEvent`].
 #[deprecated(since = "0.1.3", note = "renamed to `ToldEvent`")]
 pub type Event = ToldEvent;
+pub use authenticated_user::Visitor;
+pub use certificates::OperatorPassport;
 pub use event_page::{EventPage, EventsAsked};
 pub use failure::{Failure, FailureKind};
 pub use job::{JobDetails, JobLine};
@@ -63,9 +65,8 @@ pub use missing::{MissingNode, MissingTask};
 pub use mqtt::{MqttClient, MqttConnection};
 pub use node::{Node, NodeDetails, Nodes, Task};
 pub use notice::NodeNotice;
-pub use operated::Operated;
-pub use passports::OperatorPassport;
 pub use readiness::{Readiness, ReadinessWatch};
+pub use served_node::Operated;
 pub use server::Server;
 pub use socket::{Socket, SocketError, default_socket};
 pub use status::{
@@ -73,5 +74,4 @@ pub use status::{
     WorkerStatus,
 };
 pub use topics::{NodeTopics, Publication, ToldMessage};
-pub use visitor::Visitor;
 pub use wire::{VERSION, WireError};

@@ -7,12 +7,12 @@ use bytes::Bytes;
 use phalanx::{Address, Boot, JobName, JobSpec, Labels, NodeId, UpdateState};
 use serde::{Deserialize, Serialize};
 
-use crate::audit::{AuditAsked, AuditTold};
+use crate::audit::{AuditPage, AuditQuery};
+use crate::certificates::{CertificateReply, CertificateRequest};
 use crate::job::JobRequest;
-use crate::mqtt::{MqttAsked, MqttTold};
-use crate::passports::{PassportsAsked, PassportsTold};
-use crate::tokens::{TokensAsked, TokensTold};
-use crate::topics::{TopicsAsked, TopicsTold};
+use crate::mqtt::{MqttReply, MqttRequest};
+use crate::tokens::{TokenReply, TokenRequest};
+use crate::topics::{TopicReply, TopicRequest};
 use crate::{
     EventPage, EventsAsked, Failure, FailureKind, JobDetails, JobLine, MissingNode, Node, NodeDetails,
     NodeNotice, Status, ToldEvent,
@@ -71,7 +71,7 @@ pub enum Request {
 
 impl Request {
     /// Returns the action's name for metrics and the audit log, or `None` if the request is read-only.
-    pub(crate) fn changes(&self) -> Option<&'static str> {
+    pub(crate) fn action(&self) -> Option<&'static str> {
         match self {
             Self::Join(_) => Some("join"),
             Self::Leave => Some("leave"),
@@ -139,8 +139,8 @@ pub enum Reply {
 }
 
 impl Reply {
-    pub(crate) fn failed(kind: FailureKind, words: impl Into<String>) -> Self {
-        Self::Failed(Failure::new(kind, words))
+    pub(crate) fn failed(kind: FailureKind, message: impl Into<String>) -> Self {
+        Self::Failed(Failure::new(kind, message))
     }
 }
 
@@ -150,7 +150,7 @@ impl Reply {
 /// names appear in the audit log. A node rejects a request that it does not know with
 /// [`FailureKind::NotUnderstood`] and closes the connection, so a fallback needs a new one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum LaterRequest {
+pub(crate) enum RequestV2 {
     /// Like [`Request::Calls`], but negotiates the wire version of the frames.
     Calls {
         /// The highest wire version that the operator supports.
@@ -169,22 +169,22 @@ pub(crate) enum LaterRequest {
         after: Option<NodeId>,
     },
     /// A request about topics.
-    Topics(TopicsAsked),
+    Topics(TopicRequest),
     /// A request about MQTT clients or their access rules.
-    Mqtt(MqttAsked),
+    Mqtt(MqttRequest),
     /// A request about certificates.
-    Passports(PassportsAsked),
+    Passports(CertificateRequest),
     /// Read one page of the audit log.
-    Audit(AuditAsked),
+    Audit(AuditQuery),
     /// Create a token for the HTTP API.
-    Tokens(TokensAsked),
+    Tokens(TokenRequest),
     /// A request about one job.
     Job(JobName, JobRequest),
 }
 
-impl LaterRequest {
+impl RequestV2 {
     /// Returns the action and object for the audit log, or `None` if the request is read-only.
-    pub(crate) fn changes(&self) -> Option<(&'static str, String)> {
+    pub(crate) fn action(&self) -> Option<(&'static str, String)> {
         let (action, object) = match self {
             Self::Calls { .. }
             | Self::Notices
@@ -193,32 +193,32 @@ impl LaterRequest {
             | Self::Audit(_)
             | Self::Job(_, JobRequest::UpdateState)
             | Self::Topics(
-                TopicsAsked::Subscribe(_) | TopicsAsked::Status { .. } | TopicsAsked::Retained { .. },
+                TopicRequest::Subscribe(_) | TopicRequest::Status { .. } | TopicRequest::Retained { .. },
             )
-            | Self::Mqtt(MqttAsked::Clients { .. } | MqttAsked::Rules { .. })
-            | Self::Passports(PassportsAsked::List { .. }) => return None,
-            Self::Topics(TopicsAsked::Publish(publication)) => {
+            | Self::Mqtt(MqttRequest::Clients { .. } | MqttRequest::Rules { .. })
+            | Self::Passports(CertificateRequest::List { .. }) => return None,
+            Self::Topics(TopicRequest::Publish(publication)) => {
                 ("publish_topic", publication.topic.to_string())
             }
             Self::Job(name, JobRequest::Retry) => ("retry_job", name.to_string()),
             Self::Job(name, JobRequest::Restart) => ("restart_job", name.to_string()),
-            Self::Mqtt(MqttAsked::Kick(client)) => ("kick_client", client.clone()),
-            Self::Mqtt(MqttAsked::Password(client)) => ("show_password", client.clone()),
-            Self::Mqtt(MqttAsked::UserPassword(user)) => ("show_user_password", user.clone()),
-            Self::Mqtt(MqttAsked::Allow(rule)) => ("allow_topics", rule.to_string()),
-            Self::Mqtt(MqttAsked::Revoke(rule)) => ("revoke_topics", rule.to_string()),
-            Self::Passports(PassportsAsked::Invite { name, rights, .. }) => {
-                ("invite", format!("{name} {rights}"))
+            Self::Mqtt(MqttRequest::Kick(client)) => ("kick_client", client.clone()),
+            Self::Mqtt(MqttRequest::Password(client)) => ("show_password", client.clone()),
+            Self::Mqtt(MqttRequest::UserPassword(user)) => ("show_user_password", user.clone()),
+            Self::Mqtt(MqttRequest::Allow(rule)) => ("allow_topics", rule.to_string()),
+            Self::Mqtt(MqttRequest::Revoke(rule)) => ("revoke_topics", rule.to_string()),
+            Self::Passports(CertificateRequest::Invite { name, permissions, .. }) => {
+                ("invite", format!("{name} {permissions}"))
             }
-            Self::Passports(PassportsAsked::InviteWorker { name, .. }) => {
+            Self::Passports(CertificateRequest::InviteWorker { name, .. }) => {
                 ("invite", format!("{name} worker"))
             }
-            Self::Passports(PassportsAsked::Enrol { .. }) => ("login", String::new()),
-            Self::Tokens(TokensAsked::Own { .. }) => ("create_token", String::new()),
-            Self::Tokens(TokensAsked::Of { name, rights, .. }) => {
-                ("create_token", format!("{name} {rights}"))
+            Self::Passports(CertificateRequest::Enrol { .. }) => ("login", String::new()),
+            Self::Tokens(TokenRequest::Own { .. }) => ("create_token", String::new()),
+            Self::Tokens(TokenRequest::ForOperator { name, permissions, .. }) => {
+                ("create_token", format!("{name} {permissions}"))
             }
-            Self::Passports(PassportsAsked::Revoke(name)) => ("revoke", name.to_string()),
+            Self::Passports(CertificateRequest::Revoke(name)) => ("revoke", name.to_string()),
         };
         Some((action, object))
     }
@@ -227,7 +227,7 @@ impl LaterRequest {
 /// A node's successful reply to a [`RequestV2`]. Failures are sent as [`Reply::Failed`]. The variant order is
 /// the wire format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum LaterReply {
+pub(crate) enum ReplyV2 {
     /// The reply to [`RequestV2::Calls`]. Gateway frames follow.
     Calls {
         /// The identity of the gateway node.
@@ -247,15 +247,15 @@ pub(crate) enum LaterReply {
         more: bool,
     },
     /// The reply to [`RequestV2::Topics`].
-    Topics(TopicsTold),
+    Topics(TopicReply),
     /// The reply to [`RequestV2::Mqtt`].
-    Mqtt(MqttTold),
-    /// The reply to [`RequestV2::Passports`].
-    Passports(PassportsTold),
+    Mqtt(MqttReply),
+    /// The reply to [`RequestV2::Certificates`].
+    Passports(CertificateReply),
     /// The reply to [`RequestV2::Audit`].
-    Audit(AuditTold),
+    Audit(AuditPage),
     /// The reply to [`RequestV2::Tokens`].
-    Tokens(TokensTold),
+    Tokens(TokenReply),
     /// The reply to [`JobRequest::UpdateState`].
     UpdateState(Option<UpdateState>),
     /// The reply to [`JobRequest::Retry`] and [`JobRequest::Restart`]: the job's new spec.
@@ -274,12 +274,12 @@ pub struct Joined {
 /// a valid request.
 #[must_use]
 pub fn rewritten_request(bytes: &[u8]) -> Option<Vec<u8>> {
-    Some(LaterRequest::decode(bytes).ok()?.encode().ok()?.to_vec())
+    Some(RequestV2::decode(bytes).ok()?.encode().ok()?.to_vec())
 }
 
 /// Decodes a version 2 reply and encodes it again, for the fuzz target. Returns `None` if the bytes are not a
 /// valid reply.
 #[must_use]
 pub fn rewritten_reply(bytes: &[u8]) -> Option<Vec<u8>> {
-    Some(LaterReply::decode(bytes).ok()?.encode().ok()?.to_vec())
+    Some(ReplyV2::decode(bytes).ok()?.encode().ok()?.to_vec())
 }

@@ -3,7 +3,7 @@
 use phalanx::{Fence, Generation, Instance, Labels, MissingWorker, NodeId};
 use serde::{Deserialize, Serialize};
 
-use crate::tell::class;
+use crate::convert::class;
 
 /// A worker that disconnected without leaving gracefully and has not returned.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

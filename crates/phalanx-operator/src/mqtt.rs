@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 /// A request about MQTT clients. The variant order is the wire format: only append variants, and never change
 /// an existing one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum MqttAsked {
+pub(crate) enum MqttRequest {
     /// List this node's MQTT clients.
     Clients {
         /// If set, only the client with this ID is listed.
@@ -25,19 +25,19 @@ pub(crate) enum MqttAsked {
     /// List the topic access rules.
     Rules {
         /// The pagination cursor: only rules that sort after this one are listed.
-        after: Option<ToldRule>,
+        after: Option<WireRule>,
     },
     /// Add a topic access rule.
-    Allow(ToldRule),
+    Allow(WireRule),
     /// Remove a topic access rule.
-    Revoke(ToldRule),
+    Revoke(WireRule),
     /// Get the password for a user name.
     UserPassword(String),
 }
 
 /// A reply to an [`MqttRequest`]. The variant order is the wire format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum MqttTold {
+pub(crate) enum MqttReply {
     /// The reply to [`MqttRequest::Allow`]: the rule was added.
     Done,
     /// The reply to [`MqttRequest::Kick`] and [`MqttRequest::Revoke`]: whether the client or rule existed.
@@ -49,16 +49,16 @@ pub(crate) enum MqttTold {
     /// One page of the reply to [`MqttRequest::Rules`].
     Rules {
         /// The rules on this page, sorted.
-        rules: Vec<ToldRule>,
+        rules: Vec<WireRule>,
         /// Whether another page follows.
         more: bool,
     },
 }
 
-impl MqttAsked {
+impl MqttRequest {
     /// Returns whether another control node may forward this request. Listing and kicking must run on the
     /// node that has the client.
-    pub(crate) fn may_be_passed_on(&self) -> bool {
+    pub(crate) fn is_forwardable(&self) -> bool {
         matches!(self, Self::Clients { .. } | Self::Kick(_))
     }
 }
@@ -132,8 +132,9 @@ impl From<ClientInfo> for MqttClient {
             Version::V5 => "5".to_owned(),
         };
         let since = client.connected_unix_ms.unwrap_or_default();
-        let connection =
-            client.connection.map(|(address, spoken)| MqttConnection::new(address, version(spoken), since));
+        let connection = client
+            .connection
+            .map(|(address, protocol)| MqttConnection::new(address, version(protocol), since));
         Self {
             id: client.id,
             user: client.user,
@@ -160,8 +161,8 @@ impl fmt::Debug for MqttPassword {
 
 /// The wire format of a topic access rule.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct ToldRule {
-    who: ToldWho,
+pub(crate) struct WireRule {
+    who: WireSubject,
     publish: bool,
     subscribe: bool,
     filter: String,
@@ -169,7 +170,7 @@ pub(crate) struct ToldRule {
 
 /// The clients that a [`WireRule`] applies to. The variant order is the wire format.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-enum ToldWho {
+enum WireSubject {
     Anyone,
     Client(String),
     User(String),
@@ -177,41 +178,41 @@ enum ToldWho {
     Worker(String),
 }
 
-impl fmt::Display for ToldRule {
+impl fmt::Display for WireRule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.who {
-            ToldWho::Anyone => f.write_str("every client")?,
-            ToldWho::Client(id) => write!(f, "client {id}")?,
-            ToldWho::User(name) => write!(f, "user {name}")?,
-            ToldWho::AnyWorker => f.write_str("every worker")?,
-            ToldWho::Worker(name) => write!(f, "worker {name}")?,
+            WireSubject::Anyone => f.write_str("every client")?,
+            WireSubject::Client(id) => write!(f, "client {id}")?,
+            WireSubject::User(name) => write!(f, "user {name}")?,
+            WireSubject::AnyWorker => f.write_str("every worker")?,
+            WireSubject::Worker(name) => write!(f, "worker {name}")?,
         }
         write!(f, " {}", self.filter)
     }
 }
 
-impl ToldRule {
+impl WireRule {
     /// Converts a rule to its wire format. Returns `None` if the format cannot express the rule's subject.
-    pub(crate) fn of(rule: &Rule) -> Option<Self> {
+    pub(crate) fn from_rule(rule: &Rule) -> Option<Self> {
         let who = match rule.who() {
-            Who::Anyone => ToldWho::Anyone,
-            Who::Client(id) => ToldWho::Client(id.clone()),
-            Who::User(name) => ToldWho::User(name.clone()),
-            Who::AnyWorker => ToldWho::AnyWorker,
-            Who::Worker(name) => ToldWho::Worker(name.clone()),
+            Who::Anyone => WireSubject::Anyone,
+            Who::Client(id) => WireSubject::Client(id.clone()),
+            Who::User(name) => WireSubject::User(name.clone()),
+            Who::AnyWorker => WireSubject::AnyWorker,
+            Who::Worker(name) => WireSubject::Worker(name.clone()),
             _ => return None,
         };
         let (publish, subscribe) = (rule.action() != Action::Subscribe, rule.action() != Action::Publish);
         Some(Self { who, publish, subscribe, filter: rule.filter().to_owned() })
     }
 
-    pub(crate) fn rule(&self) -> Result<Rule, TopicError> {
+    pub(crate) fn to_rule(&self) -> Result<Rule, TopicError> {
         let who = match &self.who {
-            ToldWho::Anyone => Who::Anyone,
-            ToldWho::Client(id) => Who::Client(id.clone()),
-            ToldWho::User(name) => Who::User(name.clone()),
-            ToldWho::AnyWorker => Who::AnyWorker,
-            ToldWho::Worker(name) => Who::Worker(name.clone()),
+            WireSubject::Anyone => Who::Anyone,
+            WireSubject::Client(id) => Who::Client(id.clone()),
+            WireSubject::User(name) => Who::User(name.clone()),
+            WireSubject::AnyWorker => Who::AnyWorker,
+            WireSubject::Worker(name) => Who::Worker(name.clone()),
         };
         let action = match (self.publish, self.subscribe) {
             (true, false) => Action::Publish,
@@ -225,18 +226,18 @@ impl ToldRule {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::message::{LaterReply, LaterRequest};
+    use crate::message::{ReplyV2, RequestV2};
 
-    fn rule(who: Who, action: Action) -> ToldRule {
+    fn rule(who: Who, action: Action) -> WireRule {
         let rule = Rule::new(who, action, "%c").unwrap();
-        let told = ToldRule::of(&rule).unwrap();
-        assert_eq!(told.rule(), Ok(rule));
-        told
+        let encoded = WireRule::from_rule(&rule).unwrap();
+        assert_eq!(encoded.to_rule(), Ok(rule));
+        encoded
     }
 
     /// These encodings must never change. New variants are appended.
     #[test]
-    fn the_bytes_of_questions_and_answers_are_pinned() {
+    fn request_and_reply_encodings_are_stable() {
         let [any_worker, worker, all, one, user] = [
             rule(Who::AnyWorker, Action::Publish),
             rule(Who::Worker("w".into()), Action::Both),
@@ -244,39 +245,39 @@ mod tests {
             rule(Who::Client("c".into()), Action::Publish),
             rule(Who::User("u".into()), Action::Subscribe),
         ];
-        let asked = [
-            (MqttAsked::Clients { only: None, after: Some("c".into()) }, &[0, 0, 1, 1, b'c'][..]),
-            (MqttAsked::Kick("c".into()), &[1, 1, b'c']),
-            (MqttAsked::Password("c".into()), &[2, 1, b'c']),
-            (MqttAsked::Rules { after: Some(all.clone()) }, &[3, 1, 0, 1, 1, 2, b'%', b'c']),
-            (MqttAsked::Allow(one), &[4, 1, 1, b'c', 1, 0, 2, b'%', b'c']),
-            (MqttAsked::Revoke(user), &[5, 2, 1, b'u', 0, 1, 2, b'%', b'c']),
-            (MqttAsked::UserPassword("u".into()), &[6, 1, b'u']),
-            (MqttAsked::Allow(any_worker), &[4, 3, 1, 0, 2, b'%', b'c']),
-            (MqttAsked::Allow(worker), &[4, 4, 1, b'w', 1, 1, 2, b'%', b'c']),
+        let request = [
+            (MqttRequest::Clients { only: None, after: Some("c".into()) }, &[0, 0, 1, 1, b'c'][..]),
+            (MqttRequest::Kick("c".into()), &[1, 1, b'c']),
+            (MqttRequest::Password("c".into()), &[2, 1, b'c']),
+            (MqttRequest::Rules { after: Some(all.clone()) }, &[3, 1, 0, 1, 1, 2, b'%', b'c']),
+            (MqttRequest::Allow(one), &[4, 1, 1, b'c', 1, 0, 2, b'%', b'c']),
+            (MqttRequest::Revoke(user), &[5, 2, 1, b'u', 0, 1, 2, b'%', b'c']),
+            (MqttRequest::UserPassword("u".into()), &[6, 1, b'u']),
+            (MqttRequest::Allow(any_worker), &[4, 3, 1, 0, 2, b'%', b'c']),
+            (MqttRequest::Allow(worker), &[4, 4, 1, b'w', 1, 1, 2, b'%', b'c']),
         ];
-        for (asked, bytes) in asked {
+        for (request, bytes) in request {
             let bytes = [&[2, 5], bytes].concat();
-            assert_eq!(LaterRequest::decode(&bytes), Ok(LaterRequest::Mqtt(asked.clone())));
-            assert_eq!(LaterRequest::Mqtt(asked).encode().unwrap()[..], bytes);
+            assert_eq!(RequestV2::decode(&bytes), Ok(RequestV2::Mqtt(request.clone())));
+            assert_eq!(RequestV2::Mqtt(request).encode().unwrap()[..], bytes);
         }
         let mut client = MqttClient::new("c".into());
         client.connection = Some(MqttConnection::new("1.2.3.4:5".parse().unwrap(), "5".into(), 300));
         client.lost = 300;
-        let told = [
-            (MqttTold::Done, &[0][..]),
-            (MqttTold::Removed(true), &[1, 1]),
+        let reply = [
+            (MqttReply::Done, &[0][..]),
+            (MqttReply::Removed(true), &[1, 1]),
             (
-                MqttTold::Clients(vec![client]),
+                MqttReply::Clients(vec![client]),
                 &[2, 1, 1, b'c', 0, 1, 0, 1, 2, 3, 4, 5, 1, b'5', 0xac, 2, 0, 0, 0, 0, 0, 0xac, 2],
             ),
-            (MqttTold::Password(MqttPassword("p".into())), &[3, 1, b'p']),
-            (MqttTold::Rules { rules: vec![all], more: false }, &[4, 1, 0, 1, 1, 2, b'%', b'c', 0]),
+            (MqttReply::Password(MqttPassword("p".into())), &[3, 1, b'p']),
+            (MqttReply::Rules { rules: vec![all], more: false }, &[4, 1, 0, 1, 1, 2, b'%', b'c', 0]),
         ];
-        for (told, bytes) in told {
+        for (reply, bytes) in reply {
             let bytes = [&[2, 5], bytes].concat();
-            assert_eq!(LaterReply::decode(&bytes), Ok(LaterReply::Mqtt(told.clone())));
-            assert_eq!(LaterReply::Mqtt(told).encode().unwrap()[..], bytes);
+            assert_eq!(ReplyV2::decode(&bytes), Ok(ReplyV2::Mqtt(reply.clone())));
+            assert_eq!(ReplyV2::Mqtt(reply).encode().unwrap()[..], bytes);
         }
     }
 }

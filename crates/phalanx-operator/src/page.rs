@@ -36,21 +36,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pages_hold_the_whole_list_in_order() {
+    fn pages_cover_the_list_in_order() {
         let half = |first: u8| vec![first; PAGE_BYTES_MAX / 2];
         let all = [half(1), half(2), half(3), half(4), half(5)];
         for count in 0..=all.len() {
             let mut list = all[..count].iter().peekable();
-            let mut told = Vec::new();
+            let mut collected = Vec::new();
             loop {
                 let page = next_page(&mut list);
                 assert!(page.items.len() <= 2 && page.items.is_empty() == (count == 0));
-                told.extend(page.items);
+                collected.extend(page.items);
                 if !page.more {
                     break;
                 }
             }
-            assert!(told.into_iter().eq(&all[..count]));
+            assert!(collected.into_iter().eq(&all[..count]));
         }
     }
 }

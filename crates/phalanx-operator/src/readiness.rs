@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::Operated;
-use crate::discovery::complaints;
+use crate::discovery::errors;
 
 /// Whether a node is ready to serve, with an explanation.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,8 +30,8 @@ impl Operated {
     #[must_use]
     pub fn readiness(&self) -> Readiness {
         let mut readiness = match self {
-            Self::Control(control) => of_control(control),
-            Self::Worker { worker, .. } => of_worker(worker),
+            Self::Control(control) => control_readiness(control),
+            Self::Worker { worker, .. } => worker_readiness(worker),
         };
         // Notices do not affect readiness. A node whose store fails must keep serving its workers and jobs,
         // and its peers can still persist changes.
@@ -44,21 +44,21 @@ impl Operated {
 }
 
 /// The interval for polling a worker's owner, because a change of owner emits no event on the worker.
-const OWNER_PAUSE: Duration = Duration::from_secs(1);
+const OWNER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A stream of the changes in a node's readiness.
 pub struct ReadinessWatch {
     node: Operated,
     notices: watch::Receiver<Arc<[Notice]>>,
     source: Source,
-    told: Option<Readiness>,
+    last: Option<Readiness>,
 }
 
 /// The signals that can change a node's readiness.
 enum Source {
     Control {
         formation: watch::Receiver<phalanx::Formation>,
-        knowledge: watch::Receiver<phalanx::Knowledge>,
+        sync_state: watch::Receiver<phalanx::SyncState>,
         cluster: watch::Receiver<Arc<ClusterView>>,
         discovery: watch::Receiver<Arc<DiscoveryView>>,
     },
@@ -72,13 +72,13 @@ impl Operated {
         let source = match self {
             Self::Control(control) => Source::Control {
                 formation: control.formation(),
-                knowledge: control.knowledge(),
+                sync_state: control.sync_state(),
                 cluster: control.cluster(),
                 discovery: control.discovery(),
             },
             Self::Worker { worker, .. } => Source::Worker(worker.subscribe()),
         };
-        ReadinessWatch { node: self.clone(), notices: self.watch_notices(), source, told: None }
+        ReadinessWatch { node: self.clone(), notices: self.watch_notices(), source, last: None }
     }
 }
 
@@ -88,8 +88,8 @@ impl ReadinessWatch {
     pub async fn next(&mut self) -> Option<Readiness> {
         loop {
             let readiness = self.node.readiness();
-            if self.told.as_ref() != Some(&readiness) {
-                self.told = Some(readiness.clone());
+            if self.last.as_ref() != Some(&readiness) {
+                self.last = Some(readiness.clone());
                 return Some(readiness);
             }
             tokio::select! {
@@ -105,32 +105,32 @@ impl Source {
     /// Waits until the readiness may have changed. Returns `None` once the node has stopped.
     async fn changed(&mut self) -> Option<()> {
         match self {
-            Self::Control { formation, knowledge, cluster, discovery } => tokio::select! {
+            Self::Control { formation, sync_state, cluster, discovery } => tokio::select! {
                 biased;
                 // The formation channel closes once the cluster has formed, so only the cluster channel
                 // signals that the node has stopped.
                 Ok(()) = formation.changed() => Some(()),
-                Ok(()) = knowledge.changed() => Some(()),
+                Ok(()) = sync_state.changed() => Some(()),
                 Ok(()) = discovery.changed() => Some(()),
                 changed = cluster.changed() => changed.ok(),
             },
             Self::Worker(events) => tokio::select! {
                 biased;
                 event = events.next() => event.map(|_| ()),
-                () = sleep(OWNER_PAUSE) => Some(()),
+                () = sleep(OWNER_POLL_INTERVAL) => Some(()),
             },
         }
     }
 }
 
-fn of_control(control: &Control) -> Readiness {
+fn control_readiness(control: &Control) -> Readiness {
     let formation = *control.formation().borrow();
     let gave_up = matches!(formation, phalanx::Formation::GaveUp { .. });
     if !formation.is_formed() {
         let mut explanation = formation.to_string();
-        for complaint in complaints(control) {
+        for problem in errors(control) {
             // Writing to a `String` cannot fail.
-            let _ = write!(explanation, "; {complaint}");
+            let _ = write!(explanation, "; {problem}");
         }
         return Readiness { ready: false, explanation, gave_up };
     }
@@ -140,13 +140,13 @@ fn of_control(control: &Control) -> Readiness {
         let explanation = "leaving: handing over its workers to other control nodes".to_owned();
         return Readiness { ready: false, explanation, gave_up };
     }
-    let knowledge = *control.knowledge().borrow();
-    if !knowledge.is_whole {
+    let sync_state = *control.sync_state().borrow();
+    if !sync_state.is_whole {
         let mut explanation =
             "starting: synchronizing jobs and labels with the other control nodes".to_owned();
-        if let Some(complaint) = knowledge.complaint() {
+        if let Some(problem) = sync_state.complaint() {
             // Writing to a `String` cannot fail.
-            let _ = write!(explanation, "; {complaint}");
+            let _ = write!(explanation, "; {problem}");
         }
         return Readiness { ready: false, explanation, gave_up };
     }
@@ -156,14 +156,14 @@ fn of_control(control: &Control) -> Readiness {
     if !view.majority {
         explanation.push_str("; no majority: workers do not move until it is restored");
     }
-    if let Some(complaint) = knowledge.complaint() {
+    if let Some(problem) = sync_state.complaint() {
         // Writing to a `String` cannot fail.
-        let _ = write!(explanation, "; {complaint}");
+        let _ = write!(explanation, "; {problem}");
     }
     Readiness { ready: true, explanation, gave_up }
 }
 
-fn of_worker(worker: &Worker) -> Readiness {
+fn worker_readiness(worker: &Worker) -> Readiness {
     let (status, owner) = (worker.status(), worker.owner());
     let ready = matches!(status, NodeStatus::Ready | NodeStatus::Standby) && owner.is_some();
     let explanation = match owner {

@@ -13,14 +13,14 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::answer::{Answer, Asker};
-use crate::at_once::at_once;
-use crate::audit::{AuditLog, Begun};
+use crate::audit::{AuditLog, PendingEntry};
 use crate::caller::{CallGuard, Caller};
 use crate::channel::Channel;
-use crate::message::{LaterReply, LaterRequest};
-use crate::needs::Asked;
-use crate::questions;
+use crate::forwarded;
+use crate::handler::{RequestOrigin, Response};
+use crate::message::{ReplyV2, RequestV2};
+use crate::permissions::AnyRequest;
+use crate::poll_now::poll_now;
 use crate::subscription::Subscription;
 use crate::wire::{VERSION, WireError};
 use crate::{Door, Failure, FailureKind, Operated, Reply, Request, Socket};
@@ -36,7 +36,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const REFUSAL_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The delay before accepting again after an accept error.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The server for one node's operators. When an operator asks the node to leave,
 /// [`leave_asked`](Self::leave_asked) returns, and the application must then stop the node.
@@ -45,7 +45,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 pub struct Server {
     stop: DropGuard,
     leave: CancellationToken,
-    broken: CancellationToken,
+    panicked: CancellationToken,
     listening: JoinHandle<()>,
     service: Service,
 }
@@ -64,22 +64,22 @@ impl Server {
         let (stop, leave) = (CancellationToken::new(), CancellationToken::new());
         let service = Service::new(node.into(), audit, Some(leave.clone()));
         let serving = service.clone();
-        let (stopped, broken) = (stop.clone(), CancellationToken::new());
-        let breaks = broken.clone();
+        let (stopped, panicked) = (stop.clone(), CancellationToken::new());
+        let on_panic = panicked.clone();
         let listening = tokio::spawn(async move {
             let listening = stopped.run_until_cancelled(serving.listen(socket));
             if AssertUnwindSafe(listening).catch_unwind().await.is_err() {
-                breaks.cancel();
+                on_panic.cancel();
             }
         });
-        Self { stop: stop.drop_guard(), leave, broken, listening, service }
+        Self { stop: stop.drop_guard(), leave, panicked, listening, service }
     }
 
     /// Returns an in-process entry point for operators that the application has authenticated itself. Their
     /// requests go to the server's audit log.
     #[must_use]
     pub fn door(&self) -> Door {
-        Door::of(self.service.clone())
+        Door::from_service(self.service.clone())
     }
 
     /// Waits until an operator has asked the node to leave. That operator's connection stays open until the
@@ -91,7 +91,7 @@ impl Server {
     /// Waits until the server has panicked. It then serves no more operators, so restart the node.
     /// Cancellation safe.
     pub async fn has_panicked(&self) {
-        self.broken.cancelled().await;
+        self.panicked.cancelled().await;
     }
 
     /// Closes every connection and removes the socket. Returns when both are done.
@@ -126,9 +126,9 @@ impl Service {
         let mut network = self.node.operators().map(OperatorListener::with_passports);
         let mut connections = JoinSet::new();
         // Dropping the set aborts the task when this function ends.
-        let mut questions = JoinSet::new();
+        let mut forwarding = JoinSet::new();
         if let Some(operators) = network.clone() {
-            questions.spawn(questions::serve(self.node.clone(), self.audit.clone(), operators));
+            forwarding.spawn(forwarded::serve(self.node.clone(), self.audit.clone(), operators));
         }
         loop {
             tokio::select! {
@@ -136,17 +136,17 @@ impl Service {
                 Some(_) = connections.join_next(), if !connections.is_empty() => {}
                 accepted = accept_local(socket.as_ref()) => match accepted {
                     Ok(stream) => {
-                        self.take(Channel::of_node(stream), &mut connections).await;
+                        self.spawn_connection(Channel::node_end(stream), &mut connections).await;
                     }
                     Err(error) => {
                         tracing::warn!(%error, "cannot accept an operator's connection");
-                        sleep(ACCEPT_PAUSE).await;
+                        sleep(ACCEPT_BACKOFF).await;
                     }
                 },
                 accepted = accept_remote(network.as_ref()) => match accepted {
                     Some(stream) => {
                         tracing::info!(peer = %stream.peer(), "an operator connected over the network");
-                        self.take(Channel::Network(Box::new(stream)), &mut connections).await;
+                        self.spawn_connection(Channel::Network(Box::new(stream)), &mut connections).await;
                     }
                     // The node has stopped. Operators on the local socket are still served.
                     None => network = None,
@@ -156,15 +156,15 @@ impl Service {
     }
 
     /// Spawns a task for the connection, or sends a busy reply if the connection limit is reached.
-    async fn take(&self, mut channel: Channel, connections: &mut JoinSet<()>) {
+    async fn spawn_connection(&self, mut channel: Channel, connections: &mut JoinSet<()>) {
         if connections.len() < CONNECTIONS_MAX {
-            connections.spawn(self.clone().serve_as(Caller::of(&channel), channel));
+            connections.spawn(self.clone().serve_as(Caller::from_channel(&channel), channel));
             return;
         }
-        let words = format!(
+        let text = format!(
             "too many operator connections (the limit is {CONNECTIONS_MAX}): close one, or wait a minute"
         );
-        if let Ok(bytes) = Reply::failed(FailureKind::Busy, words).encode() {
+        if let Ok(bytes) = Reply::failed(FailureKind::Busy, text).encode() {
             // The connection is dropped whether or not the reply is delivered.
             let _ = timeout(REFUSAL_TIMEOUT, channel.send(bytes)).await;
         }
@@ -173,7 +173,7 @@ impl Service {
     /// Serves an operator until either end closes the connection.
     pub(crate) async fn serve_as(self, caller: Caller, mut channel: Channel) {
         let _connected = self.node.operator_counts().connect();
-        match self.converse(&caller, &mut channel).await {
+        match self.serve_requests(&caller, &mut channel).await {
             Ok(Some(control)) => {
                 let guard = Arc::new(CallGuard { caller, audit: self.audit.clone() });
                 control.serve_gateway_guarded(channel.into_frames(), guard).await;
@@ -185,56 +185,59 @@ impl Service {
 
     /// Decodes a request. For a version 2 `Calls` request, also returns the highest wire version that both
     /// ends support.
-    fn understand(&self, bytes: &[u8]) -> Result<(Request, Option<u16>), WireError> {
+    fn decode_request(&self, bytes: &[u8]) -> Result<(Request, Option<u16>), WireError> {
         let ours = self.node.wire_max();
-        match LaterRequest::decode(bytes) {
-            Ok(LaterRequest::Calls { wire }) if ours >= 2 => Ok((Request::Calls, Some(wire.min(ours)))),
+        match RequestV2::decode(bytes) {
+            Ok(RequestV2::Calls { wire }) if ours >= 2 => Ok((Request::Calls, Some(wire.min(ours)))),
             _ => Ok((Request::decode(bytes)?, None)),
         }
     }
 
     /// Authorizes a request. If it changes anything, records it in the audit log first, and returns the
     /// pending entry.
-    pub(crate) async fn admit(&self, caller: &Caller, message: &[u8]) -> Result<Option<Begun>, Failure> {
+    pub(crate) async fn admit(
+        &self,
+        caller: &Caller,
+        message: &[u8],
+    ) -> Result<Option<PendingEntry>, Failure> {
         // The handler rejects a request that cannot be decoded.
-        let Ok(asked) = Asked::read(message) else { return Ok(None) };
-        let deed = asked.deed().map(|(action, object)| caller.deed(action, object, false));
-        if let Err(failure) = caller.admit(&self.node, &asked).await {
-            self.audit.note_denied(&deed.unwrap_or_else(|| caller.deed("ask", asked.subject(), false)));
+        let Ok(request) = AnyRequest::decode(message) else { return Ok(None) };
+        let event = request.audit_action().map(|(action, object)| caller.audit_event(action, object, false));
+        if let Err(failure) = caller.authorize(&self.node, &request).await {
+            self.audit
+                .record_denied(&event.unwrap_or_else(|| caller.audit_event("ask", request.subject(), false)));
             return Err(failure);
         }
-        let begun = deed.map(|deed| self.audit.begin(deed)).transpose();
-        begun.map_err(|words| Failure::new(FailureKind::Refused, words))
+        let pending = event.map(|event| self.audit.begin(event)).transpose();
+        pending.map_err(|text| Failure::new(FailureKind::Refused, text))
     }
 
-    async fn answer_later(&self, caller: &Caller, message: &[u8]) -> Option<Result<Bytes, WireError>> {
-        let is_of_caller = |asked: &_| matches!(asked, LaterRequest::Passports(_) | LaterRequest::Tokens(_));
-        let Some(asked) = LaterRequest::decode(message).ok().filter(is_of_caller) else {
-            return answer_anybody(&self.node, &self.audit, message, Asker::Connected).await;
+    async fn handle_v2(&self, caller: &Caller, message: &[u8]) -> Option<Result<Bytes, WireError>> {
+        let needs_caller = |request: &_| matches!(request, RequestV2::Passports(_) | RequestV2::Tokens(_));
+        let Some(request) = RequestV2::decode(message).ok().filter(needs_caller) else {
+            return handle_authorized(&self.node, &self.audit, message, RequestOrigin::Direct).await;
         };
         if self.node.wire_max() < WireRange::SUPPORTED.max {
             return None;
         }
-        let told = match asked {
-            LaterRequest::Passports(asked) => {
-                self.node.answer_about_passports(asked, caller.passport()).await.map(LaterReply::Passports)
+        let reply = match request {
+            RequestV2::Passports(request) => {
+                self.node.handle_certificates(request, caller.certificate()).await.map(ReplyV2::Passports)
             }
-            LaterRequest::Tokens(asked) => {
-                self.node.answer_about_tokens(asked, caller).map(LaterReply::Tokens)
-            }
+            RequestV2::Tokens(request) => self.node.handle_tokens(request, caller).map(ReplyV2::Tokens),
             _ => return None,
         };
-        Some(match told {
-            Ok(told) => told.encode(),
+        Some(match reply {
+            Ok(reply) => reply.encode(),
             Err(failure) => Reply::Failed(failure).encode(),
         })
     }
 
-    async fn answer(&self, request: Request) -> Answer {
-        match self.node.answer(request).await {
-            Answer::Leave if self.leave.is_none() => {
-                let words = "this node ends with its program, which does not let operators end it";
-                Answer::Replies(vec![Reply::failed(FailureKind::Refused, words)])
+    async fn handle(&self, request: Request) -> Response {
+        match self.node.handle(request).await {
+            Response::Leave if self.leave.is_none() => {
+                let text = "this node ends with its program, which does not let operators end it";
+                Response::Replies(vec![Reply::failed(FailureKind::Refused, text)])
             }
             response => response,
         }
@@ -242,56 +245,60 @@ impl Service {
 
     /// Handles requests one at a time until the operator disconnects, is idle for too long, or sends an
     /// invalid message. Returns the control node if the connection switches to gateway frames.
-    async fn converse(&self, caller: &Caller, channel: &mut Channel) -> io::Result<Option<Box<Control>>> {
+    async fn serve_requests(
+        &self,
+        caller: &Caller,
+        channel: &mut Channel,
+    ) -> io::Result<Option<Box<Control>>> {
         loop {
             let received = timeout(IDLE_TIMEOUT, channel.receive()).await;
             let Some(bytes) = received.map_err(io::Error::other)?? else { return Ok(None) };
-            let noted = match self.admit(caller, &bytes).await {
-                Ok(noted) => noted,
+            let audit_entry = match self.admit(caller, &bytes).await {
+                Ok(audit_entry) => audit_entry,
                 Err(failure) => {
                     send(channel, &Reply::Failed(failure)).await?;
                     continue;
                 }
             };
-            if let Some(subscription) = Subscription::asked(&self.node, &bytes) {
-                return subscription.tell(channel).await.map(|()| None);
+            if let Some(subscription) = Subscription::from_request(&self.node, &bytes) {
+                return subscription.serve(channel).await.map(|()| None);
             }
-            if let Some(answer) = self.answer_later(caller, &bytes).await {
-                end(noted, answer.as_ref().is_ok_and(|answer| !is_failure(answer)));
-                channel.deliver(answer).await?;
+            if let Some(response) = self.handle_v2(caller, &bytes).await {
+                finish_audit(audit_entry, response.as_ref().is_ok_and(|response| !is_failure(response)));
+                channel.deliver(response).await?;
                 continue;
             }
-            let (request, wire) = match self.understand(&bytes) {
-                Ok(understood) => understood,
+            let (request, wire) = match self.decode_request(&bytes) {
+                Ok(decoded) => decoded,
                 Err(error) => {
                     let failed = Reply::failed(FailureKind::NotUnderstood, error.to_string());
                     return send(channel, &failed).await.map(|()| None);
                 }
             };
-            let changes = request.changes();
-            let answer = self.answer(request).await;
-            if let Some(action) = changes {
-                self.node.operator_counts().note(action, answer.is_done());
+            let audited_action = request.action();
+            let response = self.handle(request).await;
+            if let Some(action) = audited_action {
+                self.node.operator_counts().note(action, response.is_success());
             }
-            end(noted, answer.is_done());
-            match answer {
-                Answer::Replies(replies) => {
+            finish_audit(audit_entry, response.is_success());
+            match response {
+                Response::Replies(replies) => {
                     for reply in replies {
-                        send(channel, &caller.hide(reply)).await?;
+                        send(channel, &caller.redact(reply)).await?;
                     }
                 }
-                Answer::Events { events, from_now } => {
-                    return tell(channel, &self.node, events, from_now).await.map(|()| None);
+                Response::Events { events, from_now } => {
+                    return stream_events(channel, &self.node, events, from_now).await.map(|()| None);
                 }
-                Answer::Calls(control) => {
+                Response::Calls(control) => {
                     let node = control.boot().clone();
                     match wire {
-                        Some(wire) => channel.deliver(LaterReply::Calls { node, wire }.encode()).await?,
+                        Some(wire) => channel.deliver(ReplyV2::Calls { node, wire }.encode()).await?,
                         None => send(channel, &Reply::Calls(node)).await?,
                     }
                     return Ok(Some(control));
                 }
-                Answer::Leave => {
+                Response::Leave => {
                     send(channel, &Reply::Leaving).await?;
                     self.leave.iter().for_each(CancellationToken::cancel);
                     // Keep the connection open: closing it signals that the node has left.
@@ -304,39 +311,39 @@ impl Service {
 }
 
 /// Records the result of a request in its audit log entry, if it has one.
-fn end(noted: Option<Begun>, is_done: bool) {
-    if let Some(noted) = noted {
-        noted.end(is_done);
+fn finish_audit(audit_entry: Option<PendingEntry>, is_success: bool) {
+    if let Some(audit_entry) = audit_entry {
+        audit_entry.end(is_success);
     }
 }
 
 /// Returns whether an encoded reply to a version 2 request is a failure. Failures are always encoded in
 /// version 1.
-fn is_failure(answer: &[u8]) -> bool {
-    answer.first() == Some(&VERSION)
+fn is_failure(response: &[u8]) -> bool {
+    response.first() == Some(&VERSION)
 }
 
 /// Handles a version 2 request that does not depend on the caller's identity. It has already been authorized,
 /// by this node or by the one that forwarded it.
-pub(crate) async fn answer_anybody(
+pub(crate) async fn handle_authorized(
     node: &Operated,
     audit: &AuditLog,
     message: &[u8],
-    asker: Asker,
+    origin: RequestOrigin,
 ) -> Option<Result<Bytes, WireError>> {
-    let Ok(LaterRequest::Audit(asked)) = LaterRequest::decode(message) else {
-        return node.answer_later(message, asker).await;
+    let Ok(RequestV2::Audit(request)) = RequestV2::decode(message) else {
+        return node.handle_v2(message, origin).await;
     };
     if node.wire_max() < WireRange::SUPPORTED.max {
         return None;
     }
     let (audit, name) = (audit.clone(), node.boot().node.clone());
-    let read = tokio::task::spawn_blocking(move || audit.read(name, &asked)).await;
+    let read = tokio::task::spawn_blocking(move || audit.read(name, &request)).await;
     Some(match read.map_err(io::Error::other).flatten() {
-        Ok(told) => LaterReply::Audit(told).encode(),
+        Ok(reply) => ReplyV2::Audit(reply).encode(),
         Err(error) => {
-            let words = format!("cannot read the audit log of {}: {error}", node.boot().node);
-            Reply::failed(FailureKind::Refused, words).encode()
+            let text = format!("cannot read the audit log of {}: {error}", node.boot().node);
+            Reply::failed(FailureKind::Refused, text).encode()
         }
     })
 }
@@ -356,7 +363,7 @@ async fn accept_remote(network: Option<&OperatorListener>) -> Option<phalanx::Op
 }
 
 /// Streams events until the operator disconnects or sends a message, or the node stops.
-async fn tell(
+async fn stream_events(
     channel: &mut Channel,
     node: &Operated,
     mut events: ClusterEvents,
@@ -374,7 +381,7 @@ async fn tell(
                 next = events.next_numbered() => next,
             }
         } else {
-            match at_once(events.next_numbered()).await {
+            match poll_now(events.next_numbered()).await {
                 Some(next) => next,
                 None => {
                     is_caught_up = true;
@@ -384,7 +391,7 @@ async fn tell(
             }
         };
         let Some(next) = next else { return Ok(()) };
-        send(channel, &Reply::Event(node.tell(next))).await?;
+        send(channel, &Reply::Event(node.convert_event(next))).await?;
     }
 }
 
@@ -393,8 +400,8 @@ async fn send(channel: &mut Channel, reply: &Reply) -> io::Result<()> {
         Ok(bytes) => bytes,
         // Only a status with absurdly long names exceeds the size limit.
         Err(error) => {
-            let words = format!("the reply is too large: {error}");
-            Reply::failed(FailureKind::Refused, words).encode().map_err(io::Error::other)?
+            let text = format!("the reply is too large: {error}");
+            Reply::failed(FailureKind::Refused, text).encode().map_err(io::Error::other)?
         }
     };
     channel.deliver(Ok(bytes)).await

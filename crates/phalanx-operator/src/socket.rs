@@ -11,14 +11,14 @@ use std::path::{Path, PathBuf};
 use tokio::net::{UnixListener, UnixSocket, UnixStream};
 
 /// Only the owner may enter the directory and open the socket.
-const FOLDER_MODE: u32 = 0o700;
+const DIRECTORY_MODE: u32 = 0o700;
 const SOCKET_MODE: u32 = 0o600;
 
 /// The maximum number of connections that may wait to be accepted.
 const BACKLOG: u32 = 1_024;
 
 /// The runtime directory for sockets when the user has none.
-const SYSTEM_FOLDER: &str = "/run";
+const SYSTEM_RUNTIME_DIRECTORY: &str = "/run";
 
 /// An error from binding the operator socket. Any existing file at the path is left in place.
 #[derive(Debug, thiserror::Error)]
@@ -49,9 +49,9 @@ pub enum SocketError {
 /// Returns a node's default socket path: `phalanx/NAME.sock` in the given runtime directory
 /// (`$XDG_RUNTIME_DIR`), or in `/run` if there is none. `name` is the cluster's name.
 #[must_use]
-pub fn default_socket(runtime_folder: Option<&Path>, name: &str) -> PathBuf {
-    let folder = runtime_folder.unwrap_or(Path::new(SYSTEM_FOLDER));
-    folder.join("phalanx").join(format!("{name}.sock"))
+pub fn default_socket(runtime_directory: Option<&Path>, name: &str) -> PathBuf {
+    let directory = runtime_directory.unwrap_or(Path::new(SYSTEM_RUNTIME_DIRECTORY));
+    directory.join("phalanx").join(format!("{name}.sock"))
 }
 
 /// A listening Unix socket that only its owner may open. Dropping it removes the file. Connections wait until
@@ -72,13 +72,14 @@ impl Socket {
     pub async fn bind(path: impl AsRef<Path>) -> Result<Self, SocketError> {
         let path = path.as_ref();
         let system = |error| SocketError::System { path: path.to_owned(), error };
-        let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        fs::DirBuilder::new().recursive(true).mode(FOLDER_MODE).create(folder).map_err(system)?;
+        let directory =
+            path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        fs::DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(directory).map_err(system)?;
         // Lock the directory, so that a node cannot mistake the new socket of one that starts concurrently
         // for a stale one.
-        let turn = File::open(folder).map_err(system)?;
-        turn.lock().map_err(system)?;
-        make_room(path).await?;
+        let lock_file = File::open(directory).map_err(system)?;
+        lock_file.lock().map_err(system)?;
+        remove_stale(path).await?;
         let unbound = UnixSocket::new_stream().map_err(system)?;
         // On Linux the file inherits the mode of the unbound socket, so no other user can open it even
         // briefly.
@@ -105,14 +106,14 @@ impl Drop for Socket {
 }
 
 /// Removes a stale socket at `path`. Fails if the socket is live, or if the file is not a socket.
-async fn make_room(path: &Path) -> Result<(), SocketError> {
+async fn remove_stale(path: &Path) -> Result<(), SocketError> {
     let system = |error| SocketError::System { path: path.to_owned(), error };
-    let there = match fs::symlink_metadata(path) {
-        Ok(there) => there,
+    let metadata = match fs::symlink_metadata(path) {
+        Ok(metadata) => metadata,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(system(error)),
     };
-    if !there.file_type().is_socket() {
+    if !metadata.file_type().is_socket() {
         return Err(SocketError::NoSocket { path: path.to_owned() });
     }
     match UnixStream::connect(path).await {
@@ -129,16 +130,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_default_path_is_the_users_or_the_systems() {
+    fn default_path_is_in_the_user_or_system_runtime_directory() {
         let user = default_socket(Some(Path::new("/run/user/7")), "media");
         assert_eq!(user, Path::new("/run/user/7/phalanx/media.sock"));
         assert_eq!(default_socket(None, "media"), Path::new("/run/phalanx/media.sock"));
     }
 
     #[tokio::test]
-    async fn only_the_owner_gets_in_and_the_file_goes_with_the_socket() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("deep/media.sock");
+    async fn socket_is_owner_only_and_removed_on_drop() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("deep/media.sock");
         let socket = Socket::bind(&path).await.unwrap();
         let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
         assert_eq!((mode(&path), mode(path.parent().unwrap())), (0o600, 0o700));
@@ -147,9 +148,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_live_socket_stays_and_a_dead_one_is_replaced() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("media.sock");
+    async fn live_socket_is_kept_and_stale_socket_is_replaced() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("media.sock");
         let live = Socket::bind(&path).await.unwrap();
         assert!(matches!(Socket::bind(&path).await, Err(SocketError::InUse { .. })));
         UnixStream::connect(&path).await.expect("the live socket still accepts connections");
@@ -161,9 +162,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_no_socket_is_left_alone() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("media.sock");
+    async fn regular_file_at_the_path_is_left_alone() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("media.sock");
         fs::write(&path, "precious").unwrap();
         assert!(matches!(Socket::bind(&path).await, Err(SocketError::NoSocket { .. })));
         assert_eq!(fs::read_to_string(&path).unwrap(), "precious");

@@ -1,34 +1,34 @@
 //! The version 2 protocol messages for HTTP API tokens.
 
-use phalanx::{NodeId, OperatorToken, Rights};
+use phalanx::{NodeId, OperatorToken, Permissions};
 use serde::{Deserialize, Serialize};
 
 /// A request to create a token. The variant order is the wire format: only append variants.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum TokensAsked {
+pub(crate) enum TokenRequest {
     /// Create a token for the caller.
     Own {
         /// The token's permissions, or `None` for all of the caller's.
-        rights: Option<Rights>,
+        permissions: Option<Permissions>,
         /// How long the token is valid, in milliseconds.
-        life_ms: u64,
+        lifetime_ms: u64,
     },
     /// Create a token for the named operator.
-    Of {
+    ForOperator {
         /// The name of the operator.
         name: NodeId,
         /// The token's permissions.
-        rights: Rights,
+        permissions: Permissions,
         /// How long the token is valid, in milliseconds.
-        life_ms: u64,
+        lifetime_ms: u64,
     },
 }
 
 /// The reply to a [`TokenRequest`]. The variant order is the wire format: only append variants.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum TokensTold {
+pub(crate) enum TokenReply {
     /// The token was created.
-    Made {
+    Created {
         /// The secret bearer token that the operator presents.
         text: String,
         /// The claims that the token contains.
@@ -38,22 +38,25 @@ pub(crate) enum TokensTold {
 
 #[cfg(test)]
 mod tests {
-    use phalanx::Right;
+    use phalanx::OperatorRole;
 
     use super::*;
-    use crate::message::LaterRequest;
+    use crate::message::RequestV2;
 
     #[test]
-    fn the_bytes_of_questions_are_pinned() {
-        let (name, rights) = (NodeId::new("n").unwrap(), Rights::new(Right::Run));
-        let asked = [
-            (TokensAsked::Own { rights: None, life_ms: 300 }, vec![0, 0, 0xac, 2]),
-            (TokensAsked::Of { name, rights, life_ms: 300 }, vec![1, 1, b'n', 1, 0, 0xac, 2]),
+    fn request_encodings_are_stable() {
+        let (name, permissions) = (NodeId::new("n").unwrap(), Permissions::new(OperatorRole::Run));
+        let request = [
+            (TokenRequest::Own { permissions: None, lifetime_ms: 300 }, vec![0, 0, 0xac, 2]),
+            (
+                TokenRequest::ForOperator { name, permissions, lifetime_ms: 300 },
+                vec![1, 1, b'n', 1, 0, 0xac, 2],
+            ),
         ];
-        for (asked, bytes) in asked {
+        for (request, bytes) in request {
             let bytes = [&[2, 8][..], &bytes].concat();
-            assert_eq!(LaterRequest::decode(&bytes), Ok(LaterRequest::Tokens(asked.clone())));
-            assert_eq!(LaterRequest::Tokens(asked).encode().unwrap()[..], bytes);
+            assert_eq!(RequestV2::decode(&bytes), Ok(RequestV2::Tokens(request.clone())));
+            assert_eq!(RequestV2::Tokens(request).encode().unwrap()[..], bytes);
         }
     }
 }

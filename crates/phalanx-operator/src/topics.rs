@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 /// A request about topics. The variant order is the wire format: only append variants, and never change an
 /// existing one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum TopicsAsked {
+pub(crate) enum TopicRequest {
     /// Publish a message.
     Publish(Publication),
     /// Stream the retained and new messages that match any of these filters, until the operator sends a
@@ -32,7 +32,7 @@ pub(crate) enum TopicsAsked {
 
 /// A reply to a [`TopicRequest`]. The variant order is the wire format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum TopicsTold {
+pub(crate) enum TopicReply {
     /// The request succeeded. After [`TopicRequest::Subscribe`], every matching message that is published
     /// from now on, at any node, is delivered.
     Done,
@@ -51,10 +51,10 @@ pub(crate) enum TopicsTold {
     Retained(Vec<ToldMessage>),
 }
 
-impl TopicsAsked {
+impl TopicRequest {
     /// Returns whether another control node may forward this request, which must be read-only and have a
     /// single reply.
-    pub(crate) fn may_be_passed_on(&self) -> bool {
+    pub(crate) fn is_forwardable(&self) -> bool {
         matches!(self, Self::Status { .. } | Self::Retained { .. })
     }
 }
@@ -132,7 +132,7 @@ pub struct NodeTopics {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::message::{LaterReply, LaterRequest};
+    use crate::message::{ReplyV2, RequestV2};
 
     fn filter(text: &str) -> Filter {
         Filter::new(text).unwrap()
@@ -140,37 +140,37 @@ mod tests {
 
     /// These encodings must never change. New variants are appended.
     #[test]
-    fn the_bytes_of_questions_and_answers_are_pinned() {
+    fn request_and_reply_encodings_are_stable() {
         let topic = TopicName::new("a").unwrap();
         let mut publication = Publication::new(topic.clone(), "m");
         (publication.is_retained, publication.expires_after_ms) = (true, Some(300));
-        let asked = [
-            (TopicsAsked::Publish(publication), &[0, 1, b'a', 1, b'm', 1, 1, 1, 0xac, 2][..]),
-            (TopicsAsked::Subscribe(vec![filter("#")]), &[1, 1, 1, b'#']),
-            (TopicsAsked::Status { after: Some(filter("+")) }, &[2, 1, 1, b'+']),
-            (TopicsAsked::Retained { filter: filter("#"), after: None }, &[3, 1, b'#', 0]),
+        let request = [
+            (TopicRequest::Publish(publication), &[0, 1, b'a', 1, b'm', 1, 1, 1, 0xac, 2][..]),
+            (TopicRequest::Subscribe(vec![filter("#")]), &[1, 1, 1, b'#']),
+            (TopicRequest::Status { after: Some(filter("+")) }, &[2, 1, 1, b'+']),
+            (TopicRequest::Retained { filter: filter("#"), after: None }, &[3, 1, b'#', 0]),
         ];
-        for (asked, bytes) in asked {
+        for (request, bytes) in request {
             let bytes = [&[2, 4], bytes].concat();
-            assert_eq!(LaterRequest::decode(&bytes), Ok(LaterRequest::Topics(asked.clone())));
-            assert_eq!(LaterRequest::Topics(asked).encode().unwrap()[..], bytes);
+            assert_eq!(RequestV2::decode(&bytes), Ok(RequestV2::Topics(request.clone())));
+            assert_eq!(RequestV2::Topics(request).encode().unwrap()[..], bytes);
         }
         let mut message = ToldMessage::new(topic, "m");
         message.missed = 300;
         let figures = BTreeMap::from([("n".to_owned(), 5)]);
-        let told = [
-            (TopicsTold::Done, &[0][..]),
-            (TopicsTold::Message(message.clone()), &[1, 1, b'a', 1, b'm', 1, 0, 0xac, 2]),
+        let reply = [
+            (TopicReply::Done, &[0][..]),
+            (TopicReply::Message(message.clone()), &[1, 1, b'a', 1, b'm', 1, 0, 0xac, 2]),
             (
-                TopicsTold::Status { filters: vec![(filter("#"), 2)], more: false, figures },
+                TopicReply::Status { filters: vec![(filter("#"), 2)], more: false, figures },
                 &[2, 1, 1, b'#', 2, 0, 1, 1, b'n', 5],
             ),
-            (TopicsTold::Retained(vec![message]), &[3, 1, 1, b'a', 1, b'm', 1, 0, 0xac, 2]),
+            (TopicReply::Retained(vec![message]), &[3, 1, 1, b'a', 1, b'm', 1, 0, 0xac, 2]),
         ];
-        for (told, bytes) in told {
+        for (reply, bytes) in reply {
             let bytes = [&[2, 4], bytes].concat();
-            assert_eq!(LaterReply::decode(&bytes), Ok(LaterReply::Topics(told.clone())));
-            assert_eq!(LaterReply::Topics(told).encode().unwrap()[..], bytes);
+            assert_eq!(ReplyV2::decode(&bytes), Ok(ReplyV2::Topics(reply.clone())));
+            assert_eq!(ReplyV2::Topics(reply).encode().unwrap()[..], bytes);
         }
     }
 }

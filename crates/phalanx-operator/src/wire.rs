@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::limits::{REPLY_BYTES_MAX, REQUEST_BYTES_MAX};
-use crate::message::{LaterReply, LaterRequest};
+use crate::message::{ReplyV2, RequestV2};
 use crate::{Reply, Request};
 
 /// The protocol version of [`Request`] and [`Reply`]. The messages of later versions are private to this
@@ -82,7 +82,7 @@ impl Reply {
     }
 }
 
-impl LaterRequest {
+impl RequestV2 {
     pub(crate) fn encode(&self) -> Result<Bytes, WireError> {
         encode(VERSION_2, self, REQUEST_BYTES_MAX)
     }
@@ -93,7 +93,7 @@ impl LaterRequest {
     }
 }
 
-impl LaterReply {
+impl ReplyV2 {
     pub(crate) fn encode(&self) -> Result<Bytes, WireError> {
         encode(VERSION_2, self, REPLY_BYTES_MAX)
     }
@@ -137,33 +137,33 @@ mod tests {
     /// These encodings must never change. New variants are appended. Version 1 is recorded in
     /// `tests/vectors.txt`.
     #[test]
-    fn the_messages_of_version_2_are_pinned() {
-        let request = LaterRequest::Calls { wire: 2 };
+    fn version_2_encodings_are_stable() {
+        let request = RequestV2::Calls { wire: 2 };
         assert_eq!(request.encode().unwrap()[..], [2, 0, 2]);
-        assert_eq!(LaterRequest::decode(&[2, 0, 2]), Ok(request));
+        assert_eq!(RequestV2::decode(&[2, 0, 2]), Ok(request));
         let node = Boot { node: NodeId::new("a").unwrap(), generation: Generation::from_u64(7) };
-        let reply = LaterReply::Calls { node, wire: 2 };
+        let reply = ReplyV2::Calls { node, wire: 2 };
         assert_eq!(reply.encode().unwrap()[..], [2, 0, 1, b'a', 7, 2]);
-        assert_eq!(LaterReply::decode(&[2, 0, 1, b'a', 7, 2]), Ok(reply));
-        assert_eq!(LaterRequest::Notices.encode().unwrap()[..], [2, 1]);
+        assert_eq!(ReplyV2::decode(&[2, 0, 1, b'a', 7, 2]), Ok(reply));
+        assert_eq!(RequestV2::Notices.encode().unwrap()[..], [2, 1]);
         let notice = NodeNotice { kind: "a".into(), since_unix_ms: 300, text: "b".into() };
-        let notices = LaterReply::Notices(vec![notice]);
+        let notices = ReplyV2::Notices(vec![notice]);
         assert_eq!(notices.encode().unwrap()[..], [2, 1, 1, 1, b'a', 0xac, 2, 1, b'b']);
-        let asked = EventsAsked { after: 300, within_ms: Some(1), newest: None, wait_ms: 5 };
-        assert_eq!(LaterRequest::Events(asked).encode().unwrap()[..], [2, 2, 0xac, 2, 1, 1, 0, 5]);
+        let query = EventsAsked { after: 300, within_ms: Some(1), newest: None, wait_ms: 5 };
+        assert_eq!(RequestV2::Events(query).encode().unwrap()[..], [2, 2, 0xac, 2, 1, 1, 0, 5]);
         let node = Boot { node: NodeId::new("a").unwrap(), generation: Generation::from_u64(7) };
         let events = vec![ToldEvent { number: 300, unix_ms: 5, kind: EventKind::Expelled }];
-        let page = LaterReply::Events(EventPage { node, events, through: 300, more: false });
+        let page = ReplyV2::Events(EventPage { node, events, through: 300, more: false });
         assert_eq!(page.encode().unwrap()[..], [2, 2, 1, b'a', 7, 1, 0xac, 2, 5, 6, 0xac, 2, 0]);
-        let missing = LaterRequest::Missing { worker: None, after: NodeId::new("w").ok() };
+        let missing = RequestV2::Missing { worker: None, after: NodeId::new("w").ok() };
         assert_eq!(missing.encode().unwrap()[..], [2, 3, 0, 1, 1, b'w']);
         let mut worker = MissingNode::new(NodeId::new("w").unwrap(), 300, NodeId::new("c").unwrap());
         worker.running = vec![MissingTask::new(None, "k/1".into(), None)];
-        let reply = LaterReply::Missing { workers: vec![worker], more: false };
+        let reply = ReplyV2::Missing { workers: vec![worker], more: false };
         let bytes = [2, 3, 1, 1, b'w', 0xac, 2, 0, 1, b'c', 0, 0, 0, 0, 1, 0, 3, b'k', b'/', b'1', 0, 0];
         assert_eq!(reply.encode().unwrap()[..], bytes);
         // Each version rejects the other's messages, which is how a client detects an older node.
         assert_eq!(Request::decode(&[2, 0, 2]), Err(WireError::Version { theirs: 2 }));
-        assert_eq!(LaterRequest::decode(&[1, 9]), Err(WireError::Version { theirs: 1 }));
+        assert_eq!(RequestV2::decode(&[1, 9]), Err(WireError::Version { theirs: 1 }));
     }
 }

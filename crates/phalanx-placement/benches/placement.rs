@@ -12,8 +12,8 @@ type Subject = (&'static str, fn() -> Box<dyn FnMut()>);
 const SUBJECTS: &[Subject] = &[("owner-of", owner_of), ("change-of-8", change)];
 
 fn main() {
-    let words: Vec<String> = std::env::args().filter(|word| word != "--bench").skip(1).collect();
-    match words.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
+    let arguments: Vec<String> = std::env::args().filter(|argument| argument != "--bench").skip(1).collect();
+    match arguments.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
         ["--subjects"] => SUBJECTS.iter().for_each(|(name, _)| println!("{name}")),
         ["--repeat", name, times] => {
             let (_, make) = SUBJECTS.iter().find(|(subject, _)| subject == name).unwrap();

@@ -8,7 +8,7 @@
 
 use phalanx_base::NodeId;
 
-use crate::choose::standing_refusals;
+use crate::choose::static_refusals;
 use crate::hash::{assigned_rank, digest};
 use crate::{Requirements, WorkerView};
 
@@ -27,7 +27,7 @@ impl Assignees {
     /// ignored, because a key must not move when its worker is busy.
     pub fn new<'w>(requirements: &Requirements, workers: impl IntoIterator<Item = WorkerView<'w>>) -> Self {
         let fits =
-            |worker: &WorkerView<'w>| standing_refusals(requirements, *worker).flatten().next().is_none();
+            |worker: &WorkerView<'w>| static_refusals(requirements, *worker).flatten().next().is_none();
         let with_digest = |node: &NodeId| (node.clone(), digest(node.as_str().as_bytes()));
         let mut workers: Vec<_> =
             workers.into_iter().filter(fits).map(|worker| with_digest(worker.node)).collect();
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn known_answers_stay() {
+    fn assignments_match_the_golden_values() {
         let assignees = assignees(&names(10));
         let found: Vec<&str> =
             keys(8).map(|key| assignees.assign(key.as_bytes()).unwrap().as_str()).collect();
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn only_workers_that_will_do_get_keys_and_load_does_not_count() {
+    fn only_eligible_workers_get_keys_and_load_is_ignored() {
         let nodes: Vec<NodeId> = ["a", "b", "c", "d"].map(|name| NodeId::new(name).unwrap()).into();
         let (gpu, none) = ("gpu".parse::<Labels>().unwrap(), Labels::default());
         let mut requirements =
@@ -131,7 +131,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
         #[test]
-        fn a_key_moves_only_when_its_own_worker_goes_or_to_one_that_comes(
+        fn key_moves_only_from_a_departing_worker_or_to_a_new_one(
             names in prop::collection::btree_set("[a-z0-9]{1,6}", 2..40), gone in any::<prop::sample::Index>()
         ) {
             let names: Vec<String> = names.into_iter().collect();
@@ -153,14 +153,14 @@ mod tests {
             let (with, without) = (assignees(&names), assignees(&rest));
             let orphans: Vec<String> =
                 keys(300 * count).filter(|key| with.assign(key.as_bytes()).unwrap().as_str() == failed).collect();
-            let mut heirs = std::collections::BTreeMap::<&NodeId, usize>::new();
+            let mut inherited = std::collections::BTreeMap::<&NodeId, usize>::new();
             for key in &orphans {
-                *heirs.entry(without.assign(key.as_bytes()).unwrap()).or_default() += 1;
+                *inherited.entry(without.assign(key.as_bytes()).unwrap()).or_default() += 1;
             }
             // Each remaining worker inherits about the same number of keys.
             let fair = orphans.len() as f64 / rest.len() as f64;
-            prop_assert_eq!(heirs.len(), rest.len());
-            prop_assert!(heirs.values().all(|share| (*share as f64) < 2.5 * fair), "{:?} of {}", heirs, fair);
+            prop_assert_eq!(inherited.len(), rest.len());
+            prop_assert!(inherited.values().all(|share| (*share as f64) < 2.5 * fair), "{:?} of {}", inherited, fair);
         }
     }
 }

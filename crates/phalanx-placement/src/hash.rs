@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hashes_are_of_the_bytes_that_the_documents_say() {
+    fn hashes_cover_the_documented_bytes() {
         let sip = |bytes: &[u8]| SipHasher13::new_with_key(b"phalanx-ring-1-3").hash(bytes);
         let node = NodeId::new("control-1").unwrap();
         let point = Point { node: &node, index: 9, number: 0x0403_0201 };

@@ -3,12 +3,12 @@
 mod assign;
 mod choose;
 mod hash;
-mod heirs;
 mod metrics;
 mod placement;
 mod plan;
 mod ring;
 mod selector;
+mod successors;
 mod zones;
 
 pub use assign::Assignees;

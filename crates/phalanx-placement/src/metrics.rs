@@ -63,12 +63,12 @@ impl Metrics {
     #[must_use]
     pub fn used(&self, metric: Metric) -> Option<f64> {
         match metric {
-            Metric::Memory => sane(self.memory),
-            Metric::Cpu => sane(self.cpu),
-            Metric::Load => sane(self.load),
-            Metric::Disk => sane(self.disk),
+            Metric::Memory => sanitize(self.memory),
+            Metric::Cpu => sanitize(self.cpu),
+            Metric::Load => sanitize(self.load),
+            Metric::Disk => sanitize(self.disk),
             Metric::Mix => {
-                let known = [self.memory, self.cpu, self.load, self.disk].into_iter().filter_map(sane);
+                let known = [self.memory, self.cpu, self.load, self.disk].into_iter().filter_map(sanitize);
                 let (sum, count) = known.fold((0.0, 0.0), |(sum, count), used| (sum + used, count + 1.0));
                 (count > 0.0).then(|| sum / count)
             }
@@ -88,7 +88,7 @@ impl Metrics {
     /// of a value is taken as is, and a value that the report lacks is unchanged.
     pub fn follow(&mut self, report: &Self, elapsed: Duration) {
         let factor = 1.0 - (-elapsed.as_secs_f64() / Self::HALF_LIFE.as_secs_f64()).exp2();
-        let followed = |own: Option<f64>, reported: Option<f64>| match (sane(own), sane(reported)) {
+        let followed = |own: Option<f64>, reported: Option<f64>| match (sanitize(own), sanitize(reported)) {
             (Some(own), Some(reported)) => Some((own + factor * (reported - own)).clamp(0.0, 1.0)),
             (own, reported) => reported.or(own),
         };
@@ -117,7 +117,7 @@ impl From<&Usage> for Metrics {
 /// Converts shares to whole percentages for a usage report.
 impl From<&Metrics> for Usage {
     fn from(metrics: &Metrics) -> Self {
-        let percent = |share: Option<f64>| sane(share).map(|share| (share * 100.0).round() as u8);
+        let percent = |share: Option<f64>| sanitize(share).map(|share| (share * 100.0).round() as u8);
         Self {
             memory_percent: percent(metrics.memory),
             cpu_percent: percent(metrics.cpu),
@@ -127,7 +127,7 @@ impl From<&Metrics> for Usage {
     }
 }
 
-fn sane(value: Option<f64>) -> Option<f64> {
+fn sanitize(value: Option<f64>) -> Option<f64> {
     value.filter(|value| !value.is_nan()).map(|value| value.clamp(0.0, 1.0))
 }
 
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn mix_is_the_mean_of_what_is_known() {
+    fn mix_is_the_mean_of_the_known_metrics() {
         let metrics = Metrics { memory: Some(0.2), cpu: Some(7.0), load: Some(f64::NAN), disk: None };
         assert_eq!(metrics.used(Metric::Mix), Some(0.6));
         assert_eq!((metrics.used(Metric::Cpu), metrics.free(Metric::Memory)), (Some(1.0), Some(0.8)));
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn shares_become_percent_and_come_back() {
+    fn shares_round_trip_through_percentages() {
         let metrics = Metrics { cpu: Some(0.934), memory: Some(7.0), load: Some(f64::NAN), disk: None };
         let usage = Usage::from(&metrics);
         let expected = Usage { cpu_percent: Some(93), memory_percent: Some(100), ..Usage::default() };
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_half_life_half_of_a_change_is_known() {
+    fn half_of_a_change_shows_after_one_half_life() {
         let mut metrics = Metrics { cpu: Some(0.0), ..Metrics::default() };
         metrics.follow(&Metrics { cpu: Some(1.0), memory: Some(0.3), ..metrics }, Metrics::HALF_LIFE);
         assert_eq!((metrics.cpu, metrics.memory), (Some(0.5), Some(0.3)));
@@ -201,7 +201,7 @@ mod tests {
         }
 
         #[test]
-        fn a_lasting_value_is_reached(own in any_metrics(), cpu in 0.0..=1.0, reports in 25_u32..40) {
+        fn smoothed_value_converges_to_a_constant_report(own in any_metrics(), cpu in 0.0..=1.0, reports in 25_u32..40) {
             let mut metrics = own;
             for _ in 0..reports {
                 metrics.follow(&Metrics { cpu: Some(cpu), ..Metrics::default() }, Duration::from_secs(5));
@@ -210,7 +210,7 @@ mod tests {
         }
 
         #[test]
-        fn the_pace_of_reports_does_not_matter(own in 0.0..=1.0, cpu in 0.0..=1.0, a in 1..60_u64, b in 1..60_u64) {
+        fn report_interval_does_not_matter(own in 0.0..=1.0, cpu in 0.0..=1.0, a in 1..60_u64, b in 1..60_u64) {
             let report = Metrics { cpu: Some(cpu), ..Metrics::default() };
             let mut once = Metrics { cpu: Some(own), ..Metrics::default() };
             let mut twice = once;

@@ -11,16 +11,16 @@ use std::sync::Arc;
 use phalanx_base::{NodeId, Owner, Partition, RosterEntry, RosterVersion, RosterView};
 
 use crate::hash::partition;
-use crate::heirs::Heirs;
 use crate::ring::Ring;
+use crate::successors::Successors;
 use crate::zones::Zones;
 
 /// The node index that means "no node".
-const NOBODY: u16 = u16::MAX;
+const NO_NODE: u16 = u16::MAX;
 
 /// The owner of a partition and its standbys, as indices into the table of nodes.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Seat {
+struct Assignment {
     owner: u16,
     standbys: [u16; Owner::STANDBYS],
 }
@@ -39,7 +39,7 @@ struct Table {
     /// The number of partitions that each node owns.
     shares: Vec<usize>,
     /// One assignment per partition; empty if there are no nodes.
-    seats: Vec<Seat>,
+    assignments: Vec<Assignment>,
 }
 
 impl Placement {
@@ -58,7 +58,7 @@ impl Placement {
     /// Takes tens of milliseconds for 128 nodes: call it when the roster changes, not for each lookup.
     #[must_use]
     pub fn compute(roster: &RosterView) -> Self {
-        Self::computed(roster, false)
+        Self::build(roster, false)
     }
 
     /// Computes the same owners as [`compute`](Self::compute), but each first standby is the partition's most
@@ -69,10 +69,10 @@ impl Placement {
     /// All control nodes of a cluster must compute standbys with the same function.
     #[must_use]
     pub fn with_heirs(roster: &RosterView) -> Self {
-        Self::computed(roster, true)
+        Self::build(roster, true)
     }
 
-    fn computed(roster: &RosterView, by_heirs: bool) -> Self {
+    fn build(roster: &RosterView, use_successors: bool) -> Self {
         let entries: Vec<&RosterEntry> = roster.active().take(Self::NODES_MAX).collect();
         let nodes: Vec<NodeId> = entries.iter().map(|entry| entry.node.clone()).collect();
         let weights: Vec<u16> =
@@ -82,10 +82,10 @@ impl Placement {
             let ring = Ring::new(&nodes, &weights);
             let caps = caps(&weights);
             let zones = Zones::new(entries.iter().map(|entry| entry.zone.as_str()));
-            let heirs = (by_heirs && nodes.len() > 1).then(|| Heirs::new(&nodes, &weights));
-            let standing = Standing { ring: &ring, zones: &zones, heirs: heirs.as_ref() };
-            table.seats = (0..=u16::MAX)
-                .map(|number| standing.seat(Partition(number), &caps, &mut table.shares))
+            let successors = (use_successors && nodes.len() > 1).then(|| Successors::new(&nodes, &weights));
+            let assigner = Assigner { ring: &ring, zones: &zones, successors: successors.as_ref() };
+            table.assignments = (0..=u16::MAX)
+                .map(|number| assigner.assign(Partition(number), &caps, &mut table.shares))
                 .collect();
         }
         table.nodes = nodes;
@@ -113,15 +113,15 @@ impl Placement {
     /// Returns the owner and standbys of a partition, or `None` if no control node is active.
     #[must_use]
     pub fn owner(&self, partition: Partition) -> Option<Owner> {
-        let seat = self.seat(partition)?;
-        let standbys = seat.standbys.iter().filter_map(|index| self.node(*index)).cloned().collect();
-        Some(Owner { node: self.node(seat.owner)?.clone(), standbys })
+        let assignment = self.assignment(partition)?;
+        let standbys = assignment.standbys.iter().filter_map(|index| self.node(*index)).cloned().collect();
+        Some(Owner { node: self.node(assignment.owner)?.clone(), standbys })
     }
 
     /// Returns the owner of a partition without its standbys. Does not allocate.
     #[must_use]
     pub fn owner_node(&self, partition: Partition) -> Option<&NodeId> {
-        self.node(self.seat(partition)?.owner)
+        self.node(self.assignment(partition)?.owner)
     }
 
     /// Returns the number of partitions that a node owns.
@@ -130,8 +130,8 @@ impl Placement {
         self.0.nodes.binary_search(node).map_or(0, |index| self.0.shares[index])
     }
 
-    fn seat(&self, partition: Partition) -> Option<&Seat> {
-        self.0.seats.get(usize::from(partition.0))
+    fn assignment(&self, partition: Partition) -> Option<&Assignment> {
+        self.0.assignments.get(usize::from(partition.0))
     }
 
     fn node(&self, index: u16) -> Option<&NodeId> {
@@ -161,17 +161,17 @@ fn caps(weights: &[u16]) -> Vec<usize> {
 }
 
 /// Assigns partitions to nodes by their ring positions and zones.
-struct Standing<'a> {
+struct Assigner<'a> {
     ring: &'a Ring<'a>,
     zones: &'a Zones,
     /// The table that determines each first standby; `None` to choose it by zone instead.
-    heirs: Option<&'a Heirs>,
+    successors: Option<&'a Successors>,
 }
 
-impl Standing<'_> {
+impl Assigner<'_> {
     /// Finds the owner and the standbys of one partition, and adds the partition to the owner's share.
-    fn seat(&self, partition: Partition, caps: &[usize], shares: &mut [usize]) -> Seat {
-        let Self { ring, zones, heirs } = self;
+    fn assign(&self, partition: Partition, caps: &[usize], shares: &mut [usize]) -> Assignment {
+        let Self { ring, zones, successors } = self;
         let mut attempt = 0;
         let below_cap = |index: u16| shares[usize::from(index)] < caps[usize::from(index)];
         // The caps add up to more than the number of partitions, so some node is always below its cap.
@@ -179,11 +179,13 @@ impl Standing<'_> {
             .find(partition, &mut attempt, below_cap)
             .expect("caps add up to 1.1 times the partitions, so not every node is full");
         shares[usize::from(owner)] += 1;
-        let mut standbys = [NOBODY; Owner::STANDBYS];
+        let mut standbys = [NO_NODE; Owner::STANDBYS];
         let mut taken = vec![owner];
-        let heir = heirs.map(|heirs| heirs.after(partition, attempt - 1)).filter(|heir| *heir != owner);
+        let successor = successors
+            .map(|successors| successors.after(partition, attempt - 1))
+            .filter(|successor| *successor != owner);
         for (number, standby) in standbys.iter_mut().enumerate() {
-            let found = heir.filter(|_| number == 0).or_else(|| {
+            let found = successor.filter(|_| number == 0).or_else(|| {
                 let rule = zones.strictest_rule(&taken)?;
                 ring.find(partition, &mut attempt, |index| zones.allow(rule, index, &taken))
             });
@@ -191,6 +193,6 @@ impl Standing<'_> {
             *standby = index;
             taken.push(index);
         }
-        Seat { owner, standbys }
+        Assignment { owner, standbys }
     }
 }

@@ -84,9 +84,9 @@ mod tests {
     }
 
     #[test]
-    fn the_first_node_takes_all_and_the_last_one_gives_all_up() {
-        let (nobody, one) = (Placement::default(), placement(&[("a", 1)]));
-        let (first, last) = (Plan::between(&nobody, &one), Plan::between(&one, &nobody));
+    fn first_node_gains_and_last_node_loses_every_partition() {
+        let (empty, one) = (Placement::default(), placement(&[("a", 1)]));
+        let (first, last) = (Plan::between(&empty, &one), Plan::between(&one, &empty));
         for plan in [&first, &last] {
             assert_eq!((plan.moves().len(), plan.ideal()), (Partition::COUNT, Partition::COUNT));
         }
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_greater_weight_draws_partitions_which_nobody_had_to_move() {
+    fn higher_weight_attracts_partitions_beyond_the_ideal() {
         let plan = Plan::between(&placement(&[("a", 1), ("b", 1)]), &placement(&[("a", 1), ("b", 2)]));
         let heavier = NodeId::new("b").unwrap();
         assert_eq!(plan.ideal(), 0);

@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn a_search_goes_on_where_the_last_one_ended() {
+    fn search_continues_from_the_last_attempt() {
         let nodes = nodes(3);
         let ring = Ring::new(&nodes, &[1; 3]);
         let mut attempt = 0;

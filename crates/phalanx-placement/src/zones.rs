@@ -37,15 +37,15 @@ impl Zones {
         zones
     }
 
-    fn of(&self, node: u16) -> usize {
+    fn zone_of(&self, node: u16) -> usize {
         self.zone[usize::from(node)]
     }
 
     /// Returns the strictest rule that some remaining node meets, or `None` if every node is taken. Knowing
     /// this in advance avoids searches that cannot succeed.
     pub(crate) fn strictest_rule(&self, taken: &[u16]) -> Option<Rule> {
-        let owner_zone = self.of(*taken.first()?);
-        let mut taken_zones: Vec<usize> = taken.iter().map(|node| self.of(*node)).collect();
+        let owner_zone = self.zone_of(*taken.first()?);
+        let mut taken_zones: Vec<usize> = taken.iter().map(|node| self.zone_of(*node)).collect();
         let taken_elsewhere = taken_zones.iter().filter(|zone| **zone != owner_zone).count();
         taken_zones.sort_unstable();
         taken_zones.dedup();
@@ -62,7 +62,7 @@ impl Zones {
 
     /// Whether a node meets a rule, given the nodes already `taken`, the owner first.
     pub(crate) fn allow(&self, rule: Rule, node: u16, taken: &[u16]) -> bool {
-        let differs = |other: &u16| self.of(*other) != self.of(node);
+        let differs = |other: &u16| self.zone_of(*other) != self.zone_of(node);
         match rule {
             Rule::FreshZone => taken.iter().all(differs),
             Rule::AwayFromOwner => !taken.contains(&node) && taken.iter().take(1).all(differs),

@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::cluster::Cluster;
 use crate::faults::Fault;
-use crate::prober::{Note, check_memory, is_ready};
+use crate::prober::{Change, check_recovered_state, is_ready};
 
 /// Time within which a change that a control node accepted is persisted on at least one control node, given a
 /// writable disk.
@@ -20,7 +20,7 @@ const STORED_WITHIN: Duration = Duration::from_secs(10);
 const READY_WITHIN: Duration = Duration::from_secs(120);
 
 /// Interval between checks of whether a restarted control node is ready.
-const LOOK_INTERVAL: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The way all nodes stop in [`Cluster::blackout`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,7 +39,7 @@ impl Cluster {
     /// changes that were confirmed before the stop.
     pub async fn blackout(&self, how: Blackout, length: Duration) {
         let margin = if how == Blackout::Leave { Duration::ZERO } else { STORED_WITHIN };
-        let known = self.notes.confirmed_by(self.elapsed().saturating_sub(margin));
+        let confirmed = self.changes.confirmed_by(self.elapsed().saturating_sub(margin));
         let before: Vec<_> = self.world.controls().into_iter().map(|(process, _)| process.boot).collect();
         let stops = self.world.machines.keys().map(|node| {
             let node = node.clone();
@@ -58,19 +58,19 @@ impl Cluster {
                     if let Some(control) = control.filter(is_ready) {
                         return control;
                     }
-                    sleep(LOOK_INTERVAL).await;
+                    sleep(POLL_INTERVAL).await;
                 }
             };
             if let Ok(control) = timeout(READY_WITHIN, ready).await {
-                self.has_started(&control, &known).await;
+                self.check_restarted(&control, &confirmed).await;
             }
         });
         join_all(starts).await;
     }
 
-    async fn has_started(&self, control: &Control, known: &BTreeMap<NodeId, Note>) {
+    async fn check_restarted(&self, control: &Control, confirmed: &BTreeMap<NodeId, Change>) {
         if self.is_supervised() {
-            check_memory(self, control, known).await;
+            check_recovered_state(self, control, confirmed).await;
         }
     }
 }

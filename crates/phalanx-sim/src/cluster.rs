@@ -11,20 +11,20 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use crate::faults::{Episode, Fault, inject};
-use crate::hands::Hands;
 use crate::history::{Entry, History};
-use crate::job_entry::KEPT_WITHIN;
-use crate::prober::{Notes, Subscribers, Writes, check_changes, check_data, check_topics};
+use crate::job_entry::JOBS_RUNNING_WITHIN;
+use crate::operators::Operators;
+use crate::prober::{Changes, Subscribers, Writes, check_changes, check_data, check_topics};
 use crate::properties::name;
-use crate::sampler::{disagreement, misplaced, unkept};
+use crate::sampler::{disagreement, job_mismatch, misplaced};
 use crate::sim::Sim;
 use crate::world::{Running, World};
 
 /// Interval between checks of a condition that is being waited for.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Length in seconds of the alternating phases in which the built-in workload makes changes and makes none.
-const LEFT_ALONE_S: u64 = 45;
+const IDLE_PHASE_S: u64 = 45;
 
 /// Time after the last fault within which all control nodes must agree on the membership.
 const VIEWS_AGREE_WITHIN: Duration = Duration::from_secs(30);
@@ -34,7 +34,7 @@ const PROXIES_WITHIN: Duration = Duration::from_secs(60);
 
 /// Time after the last fault within which every worker must be hosted by the owner that the ring assigns.
 /// Includes the settle time and the moves that follow it.
-const AT_HOME_WITHIN: Duration = Duration::from_secs(90);
+const AT_OWNER_WITHIN: Duration = Duration::from_secs(90);
 
 /// Time within which all control nodes must agree on subscriptions and retained messages, counted from when
 /// they agree on the membership.
@@ -44,9 +44,9 @@ const TOPICS_AGREE_WITHIN: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 pub struct Cluster {
     pub(crate) world: Arc<World>,
-    pub(crate) hands: Arc<Hands>,
+    pub(crate) operators: Arc<Operators>,
     /// The changes that control nodes have confirmed. Empty unless the built-in jobs run.
-    pub(crate) notes: Arc<Notes>,
+    pub(crate) changes: Arc<Changes>,
     /// The subscribers of the topic workload, if it is enabled.
     pub(crate) subscribers: Option<Arc<Subscribers>>,
     /// The writes of the storage workload, if it is enabled.
@@ -54,7 +54,7 @@ pub struct Cluster {
     is_supervised: bool,
     next: Arc<AtomicU64>,
     /// The tasks that inject the scenario's own faults. A fault can outlast the scenario.
-    under_way: Arc<Mutex<Vec<JoinHandle<()>>>>,
+    active_faults: Arc<Mutex<Vec<JoinHandle<()>>>>,
 }
 
 impl Cluster {
@@ -62,13 +62,13 @@ impl Cluster {
         // Numbers below 2^32 are reserved for the episodes of the fault schedule.
         Self {
             world,
-            hands: Arc::default(),
-            notes: Arc::default(),
+            operators: Arc::default(),
+            changes: Arc::default(),
             subscribers: sim.has_topics.then(Arc::default),
             writes: sim.has_data.then(Arc::default),
             is_supervised: sim.supervised,
             next: Arc::new(AtomicU64::new(1 << 32)),
-            under_way: Arc::default(),
+            active_faults: Arc::default(),
         }
     }
 
@@ -115,12 +115,12 @@ impl Cluster {
 
     /// Returns whether the built-in workload is in a phase without changes. These phases check that a node
     /// retries a failed write to its store without waiting for the next change.
-    pub(crate) fn is_left_alone(&self) -> bool {
-        self.elapsed().as_secs() % (2 * LEFT_ALONE_S) >= LEFT_ALONE_S
+    pub(crate) fn is_idle_phase(&self) -> bool {
+        self.elapsed().as_secs() % (2 * IDLE_PHASE_S) >= IDLE_PHASE_S
     }
 
     /// Returns whether this boot of a node is still running.
-    pub(crate) fn runs(&self, boot: &Boot) -> bool {
+    pub(crate) fn is_running(&self, boot: &Boot) -> bool {
         self.world.process(boot.node.as_str()).is_some_and(|process| process.boot == *boot)
     }
 
@@ -161,7 +161,7 @@ impl Cluster {
     pub fn fault(&self, fault: Fault, length: Duration) {
         let episode = Episode { begin: self.elapsed(), length, fault };
         let injected = tokio::spawn(inject(self.world.clone(), self.number(), vec![episode]));
-        self.under_way.lock().unwrap_or_else(PoisonError::into_inner).push(injected);
+        self.active_faults.lock().unwrap_or_else(PoisonError::into_inner).push(injected);
     }
 
     /// Injects a fault like [`fault`](Self::fault), and waits until it has ended.
@@ -171,9 +171,10 @@ impl Cluster {
     }
 
     /// Waits until all faults that the scenario injected have ended.
-    pub(crate) async fn faults_over(&self) {
-        let under_way = std::mem::take(&mut *self.under_way.lock().unwrap_or_else(PoisonError::into_inner));
-        for fault in under_way {
+    pub(crate) async fn wait_for_faults(&self) {
+        let active_faults =
+            std::mem::take(&mut *self.active_faults.lock().unwrap_or_else(PoisonError::into_inner));
+        for fault in active_faults {
             // The injection task neither panics nor is aborted, so joining it cannot fail.
             let _ = fault.await;
         }
@@ -189,10 +190,10 @@ impl Cluster {
     /// # Panics
     ///
     /// Panics if the condition is still false after `limit`. The panic message includes `what`.
-    pub async fn wait_for(&self, what: &str, limit: Duration, mut is_so: impl FnMut() -> bool) {
+    pub async fn wait_for(&self, what: &str, limit: Duration, mut condition: impl FnMut() -> bool) {
         let waiting = async {
-            while !is_so() {
-                sleep(LOOK_INTERVAL).await;
+            while !condition() {
+                sleep(POLL_INTERVAL).await;
             }
         };
         if timeout(limit, waiting).await.is_err() {
@@ -214,66 +215,66 @@ impl Cluster {
             };
             let Some(missing) = missing else { return };
             assert!(self.elapsed() < limit, "the cluster did not form within 60 s: {missing}");
-            sleep(LOOK_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Marks the end of the faults, stops the simulated operators, and checks that each liveness property
     /// holds by its deadline. The last deadline is 90 seconds later.
     pub async fn settle(&self) {
-        self.hands.rest().await;
+        self.operators.stop().await;
         self.world.history.record(&Entry::Quiet);
         let begin = self.elapsed();
-        self.agrees_by(begin + VIEWS_AGREE_WITHIN).await;
+        self.check_views_by(begin + VIEWS_AGREE_WITHIN).await;
         if let Some(subscribers) = &self.subscribers {
             check_topics(self, subscribers, TOPICS_AGREE_WITHIN).await;
         }
-        self.placed_by(begin + PROXIES_WITHIN, false, name::ONE_PROXY).await;
+        self.check_hosts_by(begin + PROXIES_WITHIN, false, name::ONE_PROXY).await;
         if let Some(writes) = &self.writes {
             check_data(self, writes).await;
         }
-        self.kept_by(begin + KEPT_WITHIN).await;
+        self.check_jobs_by(begin + JOBS_RUNNING_WITHIN).await;
         if self.is_supervised {
             check_changes(self).await;
         }
-        self.placed_by(begin + AT_HOME_WITHIN, true, name::AT_OWNER).await;
+        self.check_hosts_by(begin + AT_OWNER_WITHIN, true, name::AT_OWNER).await;
     }
 
     /// Checks at the end of the quiet period that the liveness properties still hold.
-    pub(crate) async fn still_settled(&self) {
+    pub(crate) async fn check_still_settled(&self) {
         let now = self.elapsed();
-        self.agrees_by(now).await;
-        self.placed_by(now, true, name::AT_OWNER).await;
-        self.kept_by(now).await;
+        self.check_views_by(now).await;
+        self.check_hosts_by(now, true, name::AT_OWNER).await;
+        self.check_jobs_by(now).await;
         if let Some(subscribers) = &self.subscribers {
             check_topics(self, subscribers, Duration::ZERO).await;
         }
     }
 
-    async fn agrees_by(&self, limit: Duration) {
+    async fn check_views_by(&self, limit: Duration) {
         while let Some(disagreement) = disagreement(&self.world) {
             if self.elapsed() >= limit {
                 return self.world.history.violated(name::VIEWS_AGREE, disagreement);
             }
-            sleep(LOOK_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn kept_by(&self, limit: Duration) {
-        while let Some(unkept) = unkept(&self.world).await {
+    async fn check_jobs_by(&self, limit: Duration) {
+        while let Some(mismatch) = job_mismatch(&self.world).await {
             if self.elapsed() >= limit {
-                return self.world.history.violated(name::JOB_KEPT, unkept);
+                return self.world.history.violated(name::JOB_KEPT, mismatch);
             }
-            sleep(LOOK_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn placed_by(&self, limit: Duration, at_home: bool, property: &'static str) {
-        while let Some(misplaced) = misplaced(&self.world, at_home).await {
+    async fn check_hosts_by(&self, limit: Duration, at_owner: bool, property: &'static str) {
+        while let Some(misplaced) = misplaced(&self.world, at_owner).await {
             if self.elapsed() >= limit {
                 return self.world.history.violated(property, misplaced);
             }
-            sleep(LOOK_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }

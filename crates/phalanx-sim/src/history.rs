@@ -11,7 +11,7 @@ use phalanx_jobs::wire::{CallId, TaskId};
 use phalanx_jobs::{Observation, Observer};
 
 use crate::job_entry::{JobEntry, WantedJob};
-use crate::properties::{Broken, Properties, TopicCounts};
+use crate::properties::{Properties, TopicCounts, Violated};
 use crate::topic_entry::TopicEntry;
 use crate::trace::Trace;
 use crate::world::clock::Clock;
@@ -206,8 +206,8 @@ struct State {
 }
 
 impl State {
-    fn add(&mut self, at: Duration, broken: Vec<Broken>) {
-        for (property, what) in broken {
+    fn add(&mut self, at: Duration, violated: Vec<Violated>) {
+        for (property, what) in violated {
             tracing::error!(property, what, "property violated");
             if self.violations.len() < VIOLATIONS_MAX {
                 self.violations.push(Violation { property, at, what });
@@ -241,8 +241,8 @@ impl History {
         self.trace.add(at, format_args!("{entry:?}"));
         let mut state = self.lock();
         state.entries += 1;
-        let broken = state.properties.check(at, entry);
-        state.add(at, broken);
+        let violated = state.properties.check(at, entry);
+        state.add(at, violated);
     }
 
     /// Records and checks a job entry, like [`record`](Self::record).
@@ -251,8 +251,8 @@ impl History {
         self.trace.add(at, format_args!("{entry:?}"));
         let mut state = self.lock();
         state.entries += 1;
-        let broken = state.properties.check_job(entry);
-        state.add(at, broken);
+        let violated = state.properties.check_job(entry);
+        state.add(at, violated);
     }
 
     /// Records and checks a topic entry, like [`record`](Self::record).
@@ -261,8 +261,8 @@ impl History {
         self.trace.add(at, format_args!("{entry:?}"));
         let mut state = self.lock();
         state.entries += 1;
-        let broken = state.properties.check_topic(entry);
-        state.add(at, broken);
+        let violated = state.properties.check_topic(entry);
+        state.add(at, violated);
     }
 
     /// Records a violation that was not detected from an entry, for example of a property that the scenario
@@ -280,10 +280,10 @@ impl History {
     pub(crate) fn finish(&self) {
         let at = self.clock.elapsed();
         let mut state = self.lock();
-        let broken = state.properties.finish(at);
-        let violations = broken.into_iter().map(|(property, what)| Violation { property, at, what });
-        let room = VIOLATIONS_MAX.saturating_sub(state.violations.len());
-        state.violations.extend(violations.take(room));
+        let violated = state.properties.finish(at);
+        let violations = violated.into_iter().map(|(property, what)| Violation { property, at, what });
+        let capacity = VIOLATIONS_MAX.saturating_sub(state.violations.len());
+        state.violations.extend(violations.take(capacity));
     }
 
     /// Returns the violations so far, oldest first. At most 32 are kept.
@@ -304,8 +304,8 @@ impl History {
     }
 
     /// Returns whether any fault has started so far.
-    pub(crate) fn has_gone_wrong(&self) -> bool {
-        self.lock().properties.jobs().has_gone_wrong()
+    pub(crate) fn has_had_fault(&self) -> bool {
+        self.lock().properties.jobs().has_had_fault()
     }
 
     /// Returns the jobs that the cluster must keep running.
@@ -315,8 +315,8 @@ impl History {
 
     /// Describes a mismatch between the wanted jobs and the running tasks, if there is one. `workers` maps
     /// each running worker to whether it accepts tasks.
-    pub(crate) fn unkept(&self, workers: &BTreeMap<NodeId, bool>) -> Option<String> {
-        self.lock().properties.jobs().unkept(workers)
+    pub(crate) fn job_mismatch(&self, workers: &BTreeMap<NodeId, bool>) -> Option<String> {
+        self.lock().properties.jobs().job_mismatch(workers)
     }
 
     /// Returns the counts of calls, tasks, events, grants and transfers so far.

@@ -108,4 +108,4 @@ pub(crate) fn instance_of(tag: &Tag) -> Option<Instance> {
 }
 
 /// Time after the last fault within which every job must have all its tasks.
-pub(crate) const KEPT_WITHIN: Duration = Duration::from_secs(60);
+pub(crate) const JOBS_RUNNING_WITHIN: Duration = Duration::from_secs(60);

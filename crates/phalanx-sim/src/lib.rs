@@ -3,10 +3,10 @@
 mod blackout;
 mod cluster;
 mod faults;
-mod hands;
 mod history;
 mod job_entry;
 mod network;
+mod operators;
 mod prober;
 pub mod properties;
 mod report;

@@ -55,7 +55,7 @@ impl Report {
     }
 }
 
-fn first_words(report: &Report) -> String {
+fn first_failure(report: &Report) -> String {
     let violation = report.violations.first().map(ToString::to_string);
     violation.or_else(|| report.failed.clone()).unwrap_or_default()
 }
@@ -66,7 +66,7 @@ pub fn explain(report: &Report) -> String {
     use std::fmt::Write as _;
     let mut text = String::new();
     // Writing to a `String` cannot fail.
-    let _ = writeln!(text, "seed {}: {}", report.seed, first_words(report));
+    let _ = writeln!(text, "seed {}: {}", report.seed, first_failure(report));
     let _ = writeln!(text, "options: {}", report.options);
     let _ = writeln!(text, "faults ({}):", report.episodes.len());
     for (number, episode) in &report.episodes {

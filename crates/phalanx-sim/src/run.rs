@@ -12,8 +12,8 @@ use tokio::time::sleep;
 use crate::cluster::Cluster;
 use crate::faults::{Episode, inject};
 use crate::prober::{
-    damage_disks, drain_workers, keep_asking, keep_jobs, look_on, move_data, run_finite_jobs, run_updates,
-    use_data, use_topics,
+    damage_disks, drain_workers, move_data, run_callers, run_finite_jobs, run_jobs, run_topic_clients,
+    run_updates, run_writers, watch_controls,
 };
 use crate::report::{ONLY, Report, SEED, explain};
 use crate::sampler::watch_owners;
@@ -24,7 +24,7 @@ use crate::world::World;
 const QUIET_TIME: Duration = Duration::from_secs(120);
 
 /// Interval between checks for a violation, if the run ends at the first one.
-const BROKEN_INTERVAL: Duration = Duration::from_secs(1);
+const VIOLATION_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maximum number of runs spent on minimizing the fault schedule of a failing seed.
 const SHRINK_RUNS_MAX: usize = 48;
@@ -108,25 +108,25 @@ impl Sim {
         let episodes: Vec<(usize, Episode)> =
             episodes.filter(|(number, _)| only.is_none_or(|only| only.contains(number))).collect();
         let cluster = Cluster::new(world.clone(), self);
-        tokio::spawn(world.wire.clone().deliver());
+        tokio::spawn(world.network.clone().deliver());
         for name in world.machines.keys() {
             let start = (self.starts)(name, seed);
             if start.is_zero() {
-                world.clone().ensure(name.clone()).await;
+                world.clone().ensure_running(name.clone()).await;
             } else {
                 let (world, name) = (world.clone(), name.clone());
                 tokio::spawn(async move {
                     sleep(start).await;
-                    world.ensure(name).await;
+                    world.ensure_running(name).await;
                 });
             }
         }
         tokio::spawn(watch_owners(world.clone()));
-        self.begin_work(&cluster);
-        let played = play(&cluster, &episodes, scenario(cluster.clone()));
+        self.spawn_workloads(&cluster);
+        let played = run_scenario(&cluster, &episodes, scenario(cluster.clone()));
         let failed = tokio::select! {
             biased;
-            () = broken(&cluster), if self.until_broken => None,
+            () = wait_for_violation(&cluster), if self.until_broken => None,
             failed = played => failed,
         };
         let report = Report {
@@ -137,7 +137,7 @@ impl Sim {
             episodes,
             violations: world.history.violations(),
             counts: world.history.counts(),
-            datagrams: world.wire.sent().0,
+            datagrams: world.network.sent().0,
             failed,
         };
         world.end_all();
@@ -145,13 +145,13 @@ impl Sim {
     }
 
     /// Spawns the built-in workloads and simulated operators that are enabled.
-    fn begin_work(&self, cluster: &Cluster) {
+    fn spawn_workloads(&self, cluster: &Cluster) {
         if self.probed {
-            tokio::spawn(keep_asking(cluster.clone()));
+            tokio::spawn(run_callers(cluster.clone()));
         }
         if self.supervised {
-            tokio::spawn(look_on(cluster.clone()));
-            tokio::spawn(keep_jobs(cluster.clone()));
+            tokio::spawn(watch_controls(cluster.clone()));
+            tokio::spawn(run_jobs(cluster.clone()));
         }
         if self.has_lifecycles {
             tokio::spawn(run_finite_jobs(cluster.clone()));
@@ -161,14 +161,14 @@ impl Sim {
             tokio::spawn(drain_workers(cluster.clone()));
         }
         if let Some(writes) = cluster.writes.clone() {
-            tokio::spawn(use_data(cluster.clone(), writes));
+            tokio::spawn(run_writers(cluster.clone(), writes));
             tokio::spawn(move_data(cluster.clone()));
         }
         if self.has_disk_damage {
             tokio::spawn(damage_disks(cluster.clone()));
         }
         if let Some(subscribers) = cluster.subscribers.clone() {
-            tokio::spawn(use_topics(cluster.clone(), subscribers));
+            tokio::spawn(run_topic_clients(cluster.clone(), subscribers));
         }
     }
 
@@ -189,9 +189,9 @@ impl Sim {
         while size > 0 && runs < SHRINK_RUNS_MAX {
             let numbers: Vec<usize> = best.episodes.iter().map(|(number, _)| *number).collect();
             let mut shorter = None;
-            for part in numbers.chunks(size) {
+            for chunk in numbers.chunks(size) {
                 runs += 1;
-                let only = numbers.iter().filter(|number| !part.contains(number)).copied().collect();
+                let only = numbers.iter().filter(|number| !chunk.contains(number)).copied().collect();
                 let report = self.run_only(best.seed, Some(&only), scenario);
                 if same(&report) {
                     shorter = Some(report);
@@ -213,7 +213,7 @@ impl Sim {
 
 /// Runs a scenario while its faults are injected, then observes the quiet period. Returns the panic message
 /// if the scenario panicked.
-async fn play(
+async fn run_scenario(
     cluster: &Cluster,
     episodes: &[(usize, Episode)],
     scenario: impl Future<Output = ()>,
@@ -224,26 +224,26 @@ async fn play(
     let outcome = AssertUnwindSafe(scenario).catch_unwind().await;
     // The injection task neither panics nor is aborted, so joining it cannot fail.
     let _ = injected.await;
-    cluster.faults_over().await;
+    cluster.wait_for_faults().await;
     let quiet_until = cluster.elapsed() + QUIET_TIME;
     if let Err(panic) = outcome {
-        return Some(words(&*panic));
+        return Some(panic_message(&*panic));
     }
     cluster.settle().await;
     sleep(quiet_until.saturating_sub(cluster.elapsed())).await;
-    cluster.still_settled().await;
+    cluster.check_still_settled().await;
     world.history.finish();
     None
 }
 
 /// Waits until a property is violated.
-async fn broken(cluster: &Cluster) {
+async fn wait_for_violation(cluster: &Cluster) {
     while cluster.history().violations().is_empty() {
-        sleep(BROKEN_INTERVAL).await;
+        sleep(VIOLATION_POLL_INTERVAL).await;
     }
 }
 
-fn words(panic: &(dyn std::any::Any + Send)) -> String {
+fn panic_message(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
     text.or_else(|| panic.downcast_ref::<String>().cloned())
         .unwrap_or_else(|| "a panic without a message".to_owned())

@@ -18,31 +18,31 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const MOVES_FACTOR: f64 = 1.15;
 
 /// Timeout for a running control node to list its workers or jobs.
-const ANSWER_TIME: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The placements seen so far, keyed by the control nodes that own partitions. All simulated nodes have equal
 /// weight and no zone, so the node list determines the placement.
-type Known = BTreeMap<Vec<NodeId>, Placement>;
+type Placements = BTreeMap<Vec<NodeId>, Placement>;
 
 /// Checks that control nodes with equal rosters compute equal placements, for as long as the simulation runs.
 pub(crate) async fn watch_owners(world: Arc<World>) {
-    let mut known = Known::new();
-    let mut looked_at: BTreeMap<Boot, RosterVersion> = BTreeMap::new();
+    let mut known = Placements::new();
+    let mut checked: BTreeMap<Boot, RosterVersion> = BTreeMap::new();
     loop {
         for (process, control) in world.controls() {
             let ownership = control.ownership();
             let ownership = ownership.borrow();
             let placement = ownership.placement();
             let version = placement.version();
-            if looked_at.insert(process.boot.clone(), version) != Some(version) {
-                look_at(&world, &mut known, &process.boot, placement);
+            if checked.insert(process.boot.clone(), version) != Some(version) {
+                check_placement(&world, &mut known, &process.boot, placement);
             }
         }
         sleep(INTERVAL).await;
     }
 }
 
-fn look_at(world: &World, known: &mut Known, boot: &Boot, placement: &Placement) {
+fn check_placement(world: &World, known: &mut Placements, boot: &Boot, placement: &Placement) {
     match known.get(placement.owner_nodes()) {
         Some(other) => {
             let differs = Plan::between(other, placement).moves().len();
@@ -70,10 +70,11 @@ fn check_moves(world: &World, before: &Placement, after: &Placement) {
     if old.is_empty() || new.is_empty() {
         return;
     }
-    let must = before.share(one).max(after.share(one));
+    let necessary = before.share(one).max(after.share(one));
     let moved = Plan::between(before, after).moves().len();
-    if moved as f64 > must as f64 * MOVES_FACTOR {
-        let what = format!("adding or removing {one} moved {moved} partitions, but only {must} had to move");
+    if moved as f64 > necessary as f64 * MOVES_FACTOR {
+        let what =
+            format!("adding or removing {one} moved {moved} partitions, but only {necessary} had to move");
         world.history.violated(name::FEW_MOVES, what);
     }
 }
@@ -102,10 +103,10 @@ pub(crate) fn disagreement(world: &World) -> Option<String> {
 
 /// Describes a problem with the workers' proxies, if there is one. Each worker must have exactly one serving
 /// proxy, and optionally that proxy must be on the owner that the ring assigns.
-pub(crate) async fn misplaced(world: &World, at_home: bool) -> Option<String> {
+pub(crate) async fn misplaced(world: &World, at_owner: bool) -> Option<String> {
     let mut hosts: BTreeMap<NodeId, Vec<NodeId>> = BTreeMap::new();
     for (process, control) in world.controls() {
-        let Ok(workers) = timeout(ANSWER_TIME, control.workers()).await else {
+        let Ok(workers) = timeout(REQUEST_TIMEOUT, control.workers()).await else {
             return Some(format!("{} did not list its workers in time", process.boot));
         };
         for info in workers.into_iter().filter(|info| info.hosted.is_some()) {
@@ -131,7 +132,7 @@ pub(crate) async fn misplaced(world: &World, at_home: bool) -> Option<String> {
             return Some(format!("{boot} considers {:?} its owner, but is hosted by {host}", worker.owner()));
         }
         let owner = world.controls().first().and_then(|(_, control)| ring_owner(control, &boot.node));
-        if at_home && owner.as_ref() != Some(host) {
+        if at_owner && owner.as_ref() != Some(host) {
             return Some(format!("{boot} is hosted by {host}, but the ring assigns it to {owner:?}"));
         }
     }
@@ -140,16 +141,16 @@ pub(crate) async fn misplaced(world: &World, at_home: bool) -> Option<String> {
 
 /// Describes a problem with the jobs, if there is one. Each instance must have one task on a worker that
 /// accepts tasks, and every control node must report that.
-pub(crate) async fn unkept(world: &World) -> Option<String> {
+pub(crate) async fn job_mismatch(world: &World) -> Option<String> {
     let workers = world.workers().into_iter();
     let workers =
         workers.map(|(process, worker)| (process.boot.node, worker.status().takes_tasks())).collect();
-    if let Some(unkept) = world.history.unkept(&workers) {
-        return Some(unkept);
+    if let Some(job_mismatch) = world.history.job_mismatch(&workers) {
+        return Some(job_mismatch);
     }
     let wanted = world.history.wanted_jobs();
     for (process, control) in world.controls() {
-        let Ok(jobs) = timeout(ANSWER_TIME, control.jobs().list()).await else {
+        let Ok(jobs) = timeout(REQUEST_TIMEOUT, control.jobs().list()).await else {
             return Some(format!("{} did not list its jobs in time", process.boot));
         };
         for wanted in &wanted {

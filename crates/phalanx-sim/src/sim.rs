@@ -27,7 +27,7 @@ pub struct Sim {
     pub(crate) has_data: bool,
     pub(crate) has_disk_damage: bool,
     pub(crate) until_broken: bool,
-    pub(crate) introduced: bool,
+    pub(crate) has_static_peers: bool,
     pub(crate) starts: MakeStart,
     pub(crate) make_control: MakeControl,
     pub(crate) make_worker: MakeWorker,
@@ -53,7 +53,7 @@ pub fn cluster() -> Sim {
         has_data: false,
         has_disk_damage: false,
         until_broken: false,
-        introduced: true,
+        has_static_peers: true,
         starts: Arc::new(|_, _| Duration::ZERO),
         make_control: Arc::new(|builder, _| builder),
         make_worker: Arc::new(|builder, _| builder),
@@ -179,7 +179,7 @@ impl Sim {
     /// Starts the nodes without each other's addresses. They must find each other through the discovery
     /// strategies that the scenario adds to their builders, or be connected manually.
     pub fn strangers(mut self) -> Self {
-        self.introduced = false;
+        self.has_static_peers = false;
         self
     }
 
@@ -216,7 +216,7 @@ impl Sim {
             controls: self.controls,
             workers: self.workers,
             config: self.config.clone(),
-            introduced: self.introduced,
+            has_static_peers: self.has_static_peers,
             make_control: Arc::new(move |builder: ControlBuilder, seams: &NodeSeams| {
                 let builder = make_control(builder, seams);
                 if probed { builder.events::<Probe>(ProbeEvents::new(seams)) } else { builder }

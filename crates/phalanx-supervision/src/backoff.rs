@@ -8,11 +8,11 @@ use std::time::Duration;
 use crate::name::Tag;
 
 /// Returns `backoff` plus up to 25% of jitter.
-pub(crate) fn jittered(pause: Duration, seed: u64, tag: &Tag) -> Duration {
-    let lot = hashed(hashed(mixed(seed ^ tag.attempt.0), tag.job.as_str()), &tag.instance.to_string());
-    let more = pause / 4;
+pub(crate) fn jittered(backoff: Duration, seed: u64, tag: &Tag) -> Duration {
+    let hash = hashed(hashed(mixed(seed ^ tag.attempt.0), tag.job.as_str()), &tag.instance.to_string());
+    let jitter_max = backoff / 4;
     // The upper 32 bits select a fraction of the maximum jitter.
-    more.mul_f64((lot >> 32) as f64 / f64::from(u32::MAX)) + pause
+    jitter_max.mul_f64((hash >> 32) as f64 / f64::from(u32::MAX)) + backoff
 }
 
 /// Derives a new seed from `seed` and `name`.
@@ -34,16 +34,16 @@ mod tests {
     use crate::name::{Attempt, InstanceName};
 
     #[test]
-    fn a_pause_is_at_least_what_was_said_and_a_quarter_more_at_most() {
-        let pause = Duration::from_secs(8);
-        let lots: Vec<Duration> = (0..100)
+    fn jitter_adds_at_most_a_quarter() {
+        let backoff = Duration::from_secs(8);
+        let delays: Vec<Duration> = (0..100)
             .map(|index| {
                 let instance = InstanceName::Index(index);
-                jittered(pause, 7, &Tag { job: "web".parse().unwrap(), instance, attempt: Attempt::FIRST })
+                jittered(backoff, 7, &Tag { job: "web".parse().unwrap(), instance, attempt: Attempt::FIRST })
             })
             .collect();
-        assert!(lots.iter().all(|lot| (pause..=pause + pause / 4).contains(lot)));
-        let spread = *lots.iter().max().unwrap() - *lots.iter().min().unwrap();
-        assert!(spread > pause / 5, "the jitter is spread too narrowly: {spread:?}");
+        assert!(delays.iter().all(|delay| (backoff..=backoff + backoff / 4).contains(delay)));
+        let spread = *delays.iter().max().unwrap() - *delays.iter().min().unwrap();
+        assert!(spread > backoff / 5, "the jitter is spread too narrowly: {spread:?}");
     }
 }

@@ -10,15 +10,15 @@ pub(crate) struct CheckHistory {
     /// The start of the current run of healthy reports, or `None` if the last report was not healthy.
     pub(crate) since: Option<Instant>,
     /// When the next health query is due.
-    pub(crate) ask_at: Option<Instant>,
+    pub(crate) next_query_at: Option<Instant>,
     /// Whether a health query is in flight.
-    pub(crate) is_asked: bool,
+    pub(crate) is_in_flight: bool,
 }
 
 impl CheckHistory {
     /// Records the result of a health query. The caller treats a missing result as unhealthy.
-    pub(crate) fn note(&mut self, now: Instant, is_healthy: bool) {
+    pub(crate) fn record(&mut self, now: Instant, is_healthy: bool) {
         self.since = if is_healthy { self.since.or(Some(now)) } else { None };
-        (self.ask_at, self.is_asked) = (Some(now + HEALTH_PAUSE), false);
+        (self.next_query_at, self.is_in_flight) = (Some(now + HEALTH_PAUSE), false);
     }
 }

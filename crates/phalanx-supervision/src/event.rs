@@ -104,22 +104,22 @@ pub enum JobEvent {
 /// The bounded queue of job events that the caller has not read.
 #[derive(Debug, Default)]
 pub(crate) struct Events {
-    waiting: VecDeque<JobEvent>,
+    queue: VecDeque<JobEvent>,
     missed: u64,
 }
 
 impl Events {
     pub(crate) fn push(&mut self, event: JobEvent) {
-        if self.waiting.len() >= EVENTS_MAX {
-            self.waiting.pop_front();
+        if self.queue.len() >= EVENTS_MAX {
+            self.queue.pop_front();
             self.missed += 1;
         }
-        self.waiting.push_back(event);
+        self.queue.push_back(event);
     }
 
     pub(crate) fn pop(&mut self) -> Option<JobEvent> {
         match std::mem::take(&mut self.missed) {
-            0 => self.waiting.pop_front(),
+            0 => self.queue.pop_front(),
             count => Some(JobEvent::Missed { count }),
         }
     }

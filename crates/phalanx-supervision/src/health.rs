@@ -10,7 +10,7 @@ use crate::check_history::HEALTH_PAUSE;
 use crate::instance::Instance;
 use crate::job::Job;
 use crate::name::{InstanceName, JobName, Tag};
-use crate::reconcile::Turn;
+use crate::reconcile::Pass;
 use crate::record::TaskName;
 use crate::spec::JobSpec;
 use crate::state::InstanceState;
@@ -54,45 +54,46 @@ impl Job {
 
 /// The health queries that the driver has yet to send, and the number in flight.
 #[derive(Debug, Default)]
-pub(crate) struct HealthQuestions {
-    waiting: VecDeque<HealthQuestion>,
+pub(crate) struct HealthQueries {
+    queue: VecDeque<HealthQuestion>,
     in_flight: usize,
 }
 
-impl HealthQuestions {
+impl HealthQueries {
     pub(crate) fn poll(&mut self) -> Option<HealthQuestion> {
-        let question = self.waiting.pop_front()?;
+        let query = self.queue.pop_front()?;
         self.in_flight += 1;
-        Some(question)
+        Some(query)
     }
 
-    pub(crate) fn note_answer(&mut self) {
+    pub(crate) fn record_response(&mut self) {
         self.in_flight = self.in_flight.saturating_sub(1);
     }
 
     pub(crate) fn release(&mut self, job: &JobName) {
-        self.waiting.retain(|question| question.tag.job != *job);
+        self.queue.retain(|query| query.tag.job != *job);
     }
 
     fn is_full(&self) -> bool {
-        self.waiting.len() + self.in_flight >= HEALTH_IN_FLIGHT_MAX
+        self.queue.len() + self.in_flight >= HEALTH_IN_FLIGHT_MAX
     }
 }
 
 /// Queues health queries for the instances that an update or a move waits for.
-pub(crate) fn ask(job: &mut Job, turn: &mut Turn<'_>) {
-    let awaited = job.instances.values().filter(|one| !one.health.is_asked && job.awaits_check(one));
-    let names: Vec<InstanceName> = awaited.map(|one| one.record.instance.clone()).collect();
+pub(crate) fn queue_queries(job: &mut Job, pass: &mut Pass<'_>) {
+    let awaited =
+        job.instances.values().filter(|instance| !instance.health.is_in_flight && job.awaits_check(instance));
+    let names: Vec<InstanceName> = awaited.map(|instance| instance.record.instance.clone()).collect();
     for name in names {
         let Some(instance) = job.instances.get_mut(&name) else { continue };
-        let at = instance.health.ask_at.unwrap_or(turn.now);
-        if at > turn.now || turn.questions.is_full() {
-            turn.wake(at.max(turn.now + HEALTH_PAUSE / 10));
+        let at = instance.health.next_query_at.unwrap_or(pass.now);
+        if at > pass.now || pass.health_queries.is_full() {
+            pass.wake(at.max(pass.now + HEALTH_PAUSE / 10));
             continue;
         }
         let place = instance.record.place.clone();
         let Some((node, task)) = place.and_then(|place| Some((place.node, place.task?))) else { continue };
-        instance.health.is_asked = true;
-        turn.questions.waiting.push_back(HealthQuestion { tag: instance.record.tag(), node, task });
+        instance.health.is_in_flight = true;
+        pass.health_queries.queue.push_back(HealthQuestion { tag: instance.record.tag(), node, task });
     }
 }

@@ -49,7 +49,7 @@ pub(crate) struct Instance {
     pub(crate) health: CheckHistory,
     /// Whether the instance has been healthy in its task version for `healthy_after`, and has not been down
     /// since.
-    pub(crate) is_proven: bool,
+    pub(crate) is_verified: bool,
     /// The end of the backoff. Until then, a `Pending` attempt is not started, and the worker of an `Unknown`
     /// one is not listed again.
     pub(crate) wait_until: Option<Instant>,
@@ -57,13 +57,13 @@ pub(crate) struct Instance {
     pub(crate) refusals: u32,
     pub(crate) avoided: Option<NodeId>,
     /// Set if the last worker was full. From this time on, the backoff ends as soon as a worker has capacity.
-    pub(crate) room_from: Option<Instant>,
+    pub(crate) capacity_retry_from: Option<Instant>,
     pub(crate) failures: Failures,
     /// Whether the worker has already seen this attempt or a later one.
     pub(crate) is_behind: bool,
     /// Set while it is unknown whether the attempt runs. Any task listing with a higher sequence number
     /// resolves that.
-    pub(crate) doubt: Option<u64>,
+    pub(crate) unresolved_since_listing: Option<u64>,
     /// When the next stop request is due, and how many have been sent.
     pub(crate) stop_at: Option<Instant>,
     pub(crate) stops: u32,
@@ -71,7 +71,7 @@ pub(crate) struct Instance {
 }
 
 /// The time, seed and event queue that a state change of an instance needs.
-pub(crate) struct Moment<'a> {
+pub(crate) struct Context<'a> {
     pub(crate) now: Instant,
     pub(crate) seed: u64,
     pub(crate) events: &'a mut Events,
@@ -81,10 +81,10 @@ impl Instance {
     /// Creates a pending instance whose revisions start after `last_revision`.
     pub(crate) fn new(job: JobName, name: InstanceName, last_revision: u64, now: Instant) -> Self {
         let revision = last_revision.saturating_add(1);
-        Self::with(InstanceRecord { revision, ..InstanceRecord::new(job, name) }, now)
+        Self::from_record(InstanceRecord { revision, ..InstanceRecord::new(job, name) }, now)
     }
 
-    fn with(record: InstanceRecord, now: Instant) -> Self {
+    fn from_record(record: InstanceRecord, now: Instant) -> Self {
         Self {
             record,
             sent: 0,
@@ -95,14 +95,14 @@ impl Instance {
             start_sent_at: None,
             running_since: None,
             health: CheckHistory::default(),
-            is_proven: false,
+            is_verified: false,
             wait_until: None,
             refusals: 0,
             avoided: None,
-            room_from: None,
+            capacity_retry_from: None,
             failures: Failures::default(),
             is_behind: false,
-            doubt: None,
+            unresolved_since_listing: None,
             stop_at: None,
             stops: 0,
             change: None,
@@ -111,18 +111,18 @@ impl Instance {
 
     /// Creates an instance from another supervisor's record. A live attempt becomes `Unknown`, and a restart
     /// backoff starts over.
-    pub(crate) fn adopted(record: InstanceRecord, spec: &JobSpec, moment: &mut Moment<'_>) -> Self {
+    pub(crate) fn adopt(record: InstanceRecord, spec: &JobSpec, context: &mut Context<'_>) -> Self {
         let revision = record.revision;
-        let mut instance = Self::with(record.clipped(), moment.now);
+        let mut instance = Self::from_record(record.truncated(), context.now);
         (instance.sent, instance.durable, instance.is_inherited) = (revision, revision, true);
-        instance.failures = Failures::inherited(instance.record.failures, moment.now);
+        instance.failures = Failures::inherited(instance.record.failures, context.now);
         instance.change = instance.was_stopped_for_update(spec).then_some(Change::Update);
         if instance.state().is_live() {
             // The previous supervisor may have sent the start request.
             instance.is_start_sent = true;
-            instance.doubt(moment, "another supervisor took over the job");
+            instance.mark_unknown(context, "another supervisor took over the job");
         } else if instance.record.failures > 0 || instance.record.has_succeeded(spec) {
-            instance.wait_for(spec.restart.pause(instance.record.failures), moment);
+            instance.back_off(spec.restart.backoff(instance.record.failures), context);
         }
         instance
     }
@@ -136,16 +136,16 @@ impl Instance {
     }
 
     /// Returns whether the previous supervisor may have started an attempt whose record has not arrived yet.
-    pub(crate) fn may_have_begun(&self, now: Instant) -> bool {
+    pub(crate) fn may_have_inherited_start(&self, now: Instant) -> bool {
         self.is_inherited && now < self.since + INHERITED_GRACE
     }
 
     /// Delays treating an unanswered start as missed while the previous supervisor may still be sending it.
     /// Returns whether it was delayed.
     pub(crate) fn await_inherited_start(&mut self, now: Instant) -> bool {
-        let is_awaited = self.start_sent_at.is_none() && self.may_have_begun(now);
+        let is_awaited = self.start_sent_at.is_none() && self.may_have_inherited_start(now);
         if is_awaited {
-            (self.doubt, self.wait_until) = (None, Some(self.since + INHERITED_GRACE));
+            (self.unresolved_since_listing, self.wait_until) = (None, Some(self.since + INHERITED_GRACE));
         }
         is_awaited
     }
@@ -162,7 +162,7 @@ impl Instance {
 
     /// Moves the attempt to state `to` and emits an event. Returns `false`, and changes nothing, if the
     /// transition is illegal.
-    pub(crate) fn go(&mut self, to: InstanceState, reason: &str, moment: &mut Moment<'_>) -> bool {
+    pub(crate) fn transition(&mut self, to: InstanceState, reason: &str, context: &mut Context<'_>) -> bool {
         let from = self.state();
         if !from.may_become(to) {
             return false;
@@ -170,48 +170,49 @@ impl Instance {
         self.record.state = to;
         self.touch();
         (self.running_since, self.health) =
-            ((to == InstanceState::Running).then_some(moment.now), CheckHistory::default());
-        (self.stop_at, self.stops) = ((to == InstanceState::Stopping).then_some(moment.now), 0);
+            ((to == InstanceState::Running).then_some(context.now), CheckHistory::default());
+        (self.stop_at, self.stops) = ((to == InstanceState::Stopping).then_some(context.now), 0);
         if matches!(to, InstanceState::Running) {
-            (self.refusals, self.avoided, self.doubt, self.is_behind) = (0, None, None, false);
+            (self.refusals, self.avoided, self.unresolved_since_listing, self.is_behind) =
+                (0, None, None, false);
             (self.record.replaces_lost, self.wait_until) = (false, None);
         }
-        self.is_proven &= !to.is_terminal() || to == InstanceState::Succeeded;
+        self.is_verified &= !to.is_terminal() || to == InstanceState::Succeeded;
         let (tag, node) = (self.record.tag(), self.node().cloned());
-        moment.events.push(JobEvent::InstanceChanged { tag, from, to, node, reason: reason.to_owned() });
+        context.events.push(JobEvent::InstanceChanged { tag, from, to, node, reason: reason.to_owned() });
         true
     }
 
     /// Marks the attempt as `Unknown`. The caller must request a task listing to resolve that.
-    pub(crate) fn doubt(&mut self, moment: &mut Moment<'_>, reason: &str) {
+    pub(crate) fn mark_unknown(&mut self, context: &mut Context<'_>, reason: &str) {
         // An attempt that was stopping gets a new stop request once it is found.
-        self.go(InstanceState::Unknown, reason, moment);
+        self.transition(InstanceState::Unknown, reason, context);
         self.change.take_if(|change| *change == Change::Move);
     }
 
     /// Records that the supervisor stopped the attempt, or withdrew it before it started.
-    pub(crate) fn end_as_asked(&mut self, state: InstanceState, reason: &str, moment: &mut Moment<'_>) {
-        self.close(state, End { reason: reason.to_owned(), ..End::new(EndKind::Killed) }, true, moment);
+    pub(crate) fn end_as_requested(&mut self, state: InstanceState, reason: &str, context: &mut Context<'_>) {
+        self.close(state, End { reason: reason.to_owned(), ..End::new(EndKind::Killed) }, true, context);
     }
 
     /// Records that the worker refused the start. The restart policy does not count it, but the backoff grows with each refusal.
-    pub(crate) fn refuse(&mut self, reason: &str, spec: &JobSpec, moment: &mut Moment<'_>) {
+    pub(crate) fn refuse(&mut self, reason: &str, spec: &JobSpec, context: &mut Context<'_>) {
         (self.refusals, self.avoided) = (self.refusals.saturating_add(1), self.node().cloned());
-        if self.room_from.is_some() {
+        if self.capacity_retry_from.is_some() {
             // A full worker has not seen the attempt, so the same one waits for another worker.
             self.unplace();
         } else {
             let end = End { reason: reason.to_owned(), ..End::new(EndKind::Failed) };
-            self.close(InstanceState::Failed, end, false, moment);
+            self.close(InstanceState::Failed, end, false, context);
         }
-        self.wait_for(spec.restart.pause(self.refusals), moment);
+        self.back_off(spec.restart.backoff(self.refusals), context);
     }
 
     /// Records that the worker has already seen this attempt or a later one, of which no record remains. A
     /// task listing will show whether it is still running there.
-    pub(crate) fn may_be_behind(&mut self, reason: &str, moment: &mut Moment<'_>) {
+    pub(crate) fn mark_superseded(&mut self, reason: &str, context: &mut Context<'_>) {
         self.is_behind = true;
-        self.doubt(moment, reason);
+        self.mark_unknown(context, reason);
     }
 
     /// Ends a superseded attempt after a listing has shown that the worker's earlier task is no longer
@@ -220,26 +221,26 @@ impl Instance {
     /// The next start jumps ahead in attempt numbers, to pass all earlier ones quickly. It keeps its number
     /// during a short backoff first: another supervisor may have just started a later attempt, and that
     /// record must win when it arrives.
-    pub(crate) fn fall_behind(&mut self, spec: &JobSpec, moment: &mut Moment<'_>) {
+    pub(crate) fn end_superseded(&mut self, spec: &JobSpec, context: &mut Context<'_>) {
         self.avoided = self.node().cloned();
         let reason = "its worker has already seen this attempt or a later one".to_owned();
         let end = End { reason, ..End::new(EndKind::Failed) };
-        self.close(InstanceState::Failed, end, false, moment);
-        self.wait_for(spec.restart.pause(1), moment);
+        self.close(InstanceState::Failed, end, false, context);
+        self.back_off(spec.restart.backoff(1), context);
     }
 
     /// Records that the start never reached the worker. The task has not run, so another attempt follows under every policy.
-    pub(crate) fn miss_start(&mut self, spec: &JobSpec, moment: &mut Moment<'_>) {
+    pub(crate) fn miss_start(&mut self, spec: &JobSpec, context: &mut Context<'_>) {
         let end =
             End { reason: "the start did not reach the worker".to_owned(), ..End::new(EndKind::Killed) };
-        self.close(InstanceState::Killed, end, false, moment);
-        self.wait_for(spec.restart.pause(1), moment);
+        self.close(InstanceState::Killed, end, false, context);
+        self.back_off(spec.restart.backoff(1), context);
     }
 
     /// Marks the attempt as lost with its worker. `may_run` is whether the task may still be running there.
-    pub(crate) fn lose(&mut self, may_run: bool, reason: &str, moment: &mut Moment<'_>) {
+    pub(crate) fn lose(&mut self, may_run: bool, reason: &str, context: &mut Context<'_>) {
         let end = End { reason: reason.to_owned(), ..End::new(EndKind::Lost) };
-        self.close(InstanceState::Lost, end, false, moment);
+        self.close(InstanceState::Lost, end, false, context);
         if let Some(ended) = self.record.ended.last_mut() {
             ended.may_run = may_run;
         }
@@ -247,14 +248,14 @@ impl Instance {
 
     /// Begins the next attempt while the current one keeps running. Returns the number and location of the
     /// attempt that was set aside.
-    pub(crate) fn set_aside(&mut self, reason: &str, moment: &mut Moment<'_>) -> Option<(Attempt, Place)> {
+    pub(crate) fn set_aside(&mut self, reason: &str, context: &mut Context<'_>) -> Option<(Attempt, Place)> {
         let place = self.record.place.clone()?;
-        if !self.go(InstanceState::Stopping, reason, moment) {
+        if !self.transition(InstanceState::Stopping, reason, context) {
             return None;
         }
         let aside = (self.record.attempt, place);
         self.avoided = self.node().cloned();
-        self.note_end(
+        self.record_end(
             InstanceState::Killed,
             End { reason: reason.to_owned(), ..End::new(EndKind::Killed) },
             true,
@@ -266,25 +267,31 @@ impl Instance {
         Some(aside)
     }
 
-    pub(crate) fn wait_for(&mut self, pause: Duration, moment: &Moment<'_>) {
-        self.wait_until = Some(moment.now + jittered(pause, moment.seed, &self.record.tag()));
+    pub(crate) fn back_off(&mut self, backoff: Duration, context: &Context<'_>) {
+        self.wait_until = Some(context.now + jittered(backoff, context.seed, &self.record.tag()));
     }
 
-    pub(crate) fn close(&mut self, state: InstanceState, end: End, was_asked: bool, moment: &mut Moment<'_>) {
+    pub(crate) fn close(
+        &mut self,
+        state: InstanceState,
+        end: End,
+        was_requested: bool,
+        context: &mut Context<'_>,
+    ) {
         let end = End { reason: text::reason(end.reason), ..end };
-        if self.go(state, &end.reason, moment) {
-            self.note_end(state, end, was_asked);
+        if self.transition(state, &end.reason, context) {
+            self.record_end(state, end, was_requested);
         }
     }
 
-    fn note_end(&mut self, state: InstanceState, end: End, was_asked: bool) {
-        self.doubt = None;
+    fn record_end(&mut self, state: InstanceState, end: End, was_requested: bool) {
+        self.unresolved_since_listing = None;
         let ended = EndedAttempt {
             attempt: self.record.attempt,
             task_version: self.record.task_version,
             node: self.node().cloned(),
             state,
-            was_asked,
+            was_asked: was_requested,
             counts: false,
             may_run: false,
             reason: end.reason,
@@ -301,7 +308,7 @@ impl Instance {
 
     fn unplace(&mut self) {
         (self.record.state, self.record.place) = (InstanceState::Pending, None);
-        (self.is_start_sent, self.start_sent_at, self.doubt) = (false, None, None);
+        (self.is_start_sent, self.start_sent_at, self.unresolved_since_listing) = (false, None, None);
         self.touch();
     }
 
@@ -320,7 +327,7 @@ impl Instance {
 
     /// Clears `may_run` on the ended attempts on `node`, except those for which `runs` returns `true`.
     /// Returns whether the record changed.
-    pub(crate) fn settle(&mut self, node: &NodeId, runs: impl Fn(Attempt) -> bool) -> bool {
+    pub(crate) fn confirm_ended(&mut self, node: &NodeId, runs: impl Fn(Attempt) -> bool) -> bool {
         let mut is_changed = false;
         for ended in &mut self.record.ended {
             if ended.may_run && ended.node.as_ref() == Some(node) && !runs(ended.attempt) {

@@ -7,25 +7,25 @@
 use phalanx_base::{Labels, planted};
 
 use crate::check_history::HEALTH_PAUSE;
-use crate::instance::{Change, Instance, Moment};
+use crate::instance::{Change, Context, Instance};
 use crate::job::Job;
 use crate::name::InstanceName;
 use crate::nodes::Node;
-use crate::placing::Crowd;
+use crate::placement::InstanceCounts;
 use crate::policy::RestartWhen;
-use crate::reconcile::Turn;
+use crate::reconcile::Pass;
 use crate::spec::Count;
 use crate::state::InstanceState;
 
 const REASON: &str = "its worker is draining or no longer matches the job";
 
 /// Completes the moves whose next attempt is healthy, and begins others. Returns whether an instance now needs a worker.
-pub(crate) fn advance(job: &mut Job, turn: &mut Turn<'_>) -> bool {
-    let mut moving = complete(job, turn);
+pub(crate) fn advance(job: &mut Job, pass: &mut Pass<'_>) -> bool {
+    let mut moving = complete(job, pass);
     if job.spec.count == Count::PerNode {
         return false;
     }
-    let leaving = job.wanted(turn.nodes).filter(|instance| must_leave(job, instance, turn));
+    let leaving = job.wanted(pass.nodes).filter(|instance| must_leave(job, instance, pass));
     let names: Vec<InstanceName> = leaving.map(|instance| instance.record.instance.clone()).collect();
     if names.is_empty() {
         return false;
@@ -33,15 +33,15 @@ pub(crate) fn advance(job: &mut Job, turn: &mut Turn<'_>) -> bool {
     let may_overlap = job.may_overlap() && !planted!("drained-at-once");
     if !may_overlap {
         // A new supervisor does not know which instances are moving, but it sees which are down.
-        moving = moving.max(down(job, turn));
+        moving = moving.max(count_down(job, pass));
     }
     let mut needs_worker = false;
     for name in names {
         let Some(instance) = job.instances.get(&name) else { continue };
-        let is_unproven = job.rollout.is_some() && instance.holds_update_slot(&job.spec);
-        let is_unhealthy = is_unproven && job.is_paused() && has_had_time(job, instance, turn);
+        let is_unverified = job.rollout.is_some() && instance.holds_update_slot(&job.spec);
+        let is_unhealthy = is_unverified && job.is_paused() && is_health_overdue(job, instance, pass);
         let has_slot = moving < job.max_parallel() || planted!("drained-at-once");
-        if !(is_unhealthy || has_slot && !is_unproven) || !has_other_worker(job, instance, turn) {
+        if !(is_unhealthy || has_slot && !is_unverified) || !has_other_worker(job, instance, pass) {
             continue;
         }
         let Some(instance) = job.instances.get_mut(&name) else { continue };
@@ -51,32 +51,32 @@ pub(crate) fn advance(job: &mut Job, turn: &mut Turn<'_>) -> bool {
             moving += 1;
         }
         if may_overlap && !is_unhealthy {
-            let mut moment = Moment { now: turn.now, seed: turn.seed, events: turn.events };
-            job.set_aside(&name, REASON, turn.nodes, &mut moment);
+            let mut context = Context { now: pass.now, seed: pass.seed, events: pass.events };
+            job.set_aside(&name, REASON, pass.nodes, &mut context);
             needs_worker = true;
         } else {
-            instance.go(InstanceState::Stopping, REASON, &mut turn.moment());
+            instance.transition(InstanceState::Stopping, REASON, &mut pass.context());
         }
     }
     needs_worker
 }
 
 /// Frees the slots of completed moves. Returns the number of moves still in progress.
-fn complete(job: &mut Job, turn: &mut Turn<'_>) -> usize {
+fn complete(job: &mut Job, pass: &mut Pass<'_>) -> usize {
     let is_moving = |(_, instance): &(&InstanceName, &Instance)| instance.change == Some(Change::Move);
-    let (mut over, mut moving) = (Vec::new(), 0);
+    let (mut completed, mut moving) = (Vec::new(), 0);
     for (name, instance) in job.instances.iter().filter(is_moving) {
         let healthy_at = instance.healthy_at(job.spec_of(instance));
         let has_ended = instance.state().is_terminal() && !instance.record.has_successor(&job.spec);
         let is_between_runs = instance.record.has_succeeded(job.spec_of(instance));
-        if has_ended || is_between_runs || healthy_at.is_some_and(|at| at <= turn.now) {
-            over.push(name.clone());
+        if has_ended || is_between_runs || healthy_at.is_some_and(|at| at <= pass.now) {
+            completed.push(name.clone());
         } else {
             moving += 1;
-            healthy_at.into_iter().for_each(|at| turn.wake(at));
+            healthy_at.into_iter().for_each(|at| pass.wake(at));
         }
     }
-    for name in over {
+    for name in completed {
         job.instances.entry(name).and_modify(|instance| instance.change = None);
     }
     moving
@@ -84,17 +84,17 @@ fn complete(job: &mut Job, turn: &mut Turn<'_>) -> usize {
 
 /// Counts the instances that should be running but are not, excluding those that a paused update has taken
 /// down.
-fn down(job: &Job, turn: &Turn<'_>) -> usize {
+fn count_down(job: &Job, pass: &Pass<'_>) -> usize {
     let is_down = |instance: &&Instance| {
         let has_ended = instance.state().is_terminal() && !instance.record.has_successor(&job.spec);
         let is_paused = job.is_paused() && instance.holds_update_slot(&job.spec);
         instance.state() != InstanceState::Running && !has_ended && !is_paused
     };
-    job.wanted(turn.nodes).filter(is_down).count()
+    job.wanted(pass.nodes).filter(is_down).count()
 }
 
-fn must_leave(job: &Job, instance: &Instance, turn: &Turn<'_>) -> bool {
-    let node = instance.node().and_then(|node| turn.nodes.node(node)).filter(|node| node.is_connected());
+fn must_leave(job: &Job, instance: &Instance, pass: &Pass<'_>) -> bool {
+    let node = instance.node().and_then(|node| pass.nodes.node(node)).filter(|node| node.is_connected());
     let is_free = instance.state() == InstanceState::Running && instance.change != Some(Change::Move);
     let Some(node) = node.filter(|_| is_free) else { return false };
     let is_drained = is_draining(node) && job.spec.restart.when != RestartWhen::Never;
@@ -102,17 +102,17 @@ fn must_leave(job: &Job, instance: &Instance, turn: &Turn<'_>) -> bool {
         // The update moves an instance that no longer matches. A drain may move it earlier, but only in its own version.
         return is_drained && job.stable_for(instance).is_some();
     }
-    is_drained || !job.placing.keeps(node)
+    is_drained || !job.placement.may_stay_on(node)
 }
 
 /// Returns whether the attempt has run long enough to count as healthy, had it passed its health checks.
-fn has_had_time(job: &Job, instance: &Instance, turn: &Turn<'_>) -> bool {
+fn is_health_overdue(job: &Job, instance: &Instance, pass: &Pass<'_>) -> bool {
     let needed = job.spec.update.healthy_after + HEALTH_PAUSE * 2;
-    instance.running_since.is_some_and(|since| turn.now >= since + needed)
+    instance.running_since.is_some_and(|since| pass.now >= since + needed)
 }
 
-fn has_other_worker(job: &Job, instance: &Instance, turn: &Turn<'_>) -> bool {
-    job.placing_of(instance).place(turn.nodes, &Crowd::new(), instance.node(), turn.seed).is_ok()
+fn has_other_worker(job: &Job, instance: &Instance, pass: &Pass<'_>) -> bool {
+    job.placement_of(instance).place(pass.nodes, &InstanceCounts::new(), instance.node(), pass.seed).is_ok()
 }
 
 /// Returns whether a worker is draining. A worker that is only on standby accepts no new tasks, but keeps its

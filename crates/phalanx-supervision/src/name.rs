@@ -125,7 +125,7 @@ impl Attempt {
 
     /// The highest attempt number that is accepted from a worker. Real attempts never come close, and
     /// accepting `u64::MAX` would leave no number for the next one.
-    pub(crate) const BELIEVED_MAX: Self = Self(1 << 48);
+    pub(crate) const TRUSTED_MAX: Self = Self(1 << 48);
     /// The cap on doubled attempt numbers.
     const DOUBLED_MAX: u64 = 1 << 32;
 
@@ -170,7 +170,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn refusals_say_where() {
+    fn name_errors_give_the_position() {
         assert_eq!(JobName::new(""), Err(NameError::Length { length: 0 }));
         assert_eq!(JobName::new("a b"), Err(NameError::Forbidden { found: ' ', at: 1 }));
         let tag = Tag {
@@ -183,7 +183,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn serde_refuses_what_the_parser_refuses(text in "[a-z /]{0,9}|.{0,140}") {
+        fn serde_rejects_the_same_names_as_the_parser(text in "[a-z /]{0,9}|.{0,140}") {
             let bytes = postcard::to_stdvec(&text).unwrap();
             prop_assert_eq!(postcard::from_bytes::<JobName>(&bytes).ok(), text.parse().ok());
         }

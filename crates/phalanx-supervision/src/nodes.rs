@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use phalanx_base::{Generation, NodeId, NodeStatus};
 use phalanx_placement::Class;
 
+use crate::capacity::Capacity;
+use crate::listing_round::ListingRound;
 use crate::node::NodeReport;
-use crate::room::Room;
-use crate::round::Round;
 
 /// The maximum number of workers that a supervisor tracks: twice the supported cluster size. Further workers
 /// are ignored.
@@ -29,8 +29,8 @@ const FIRST_LISTINGS_MAX: Duration = Duration::from_secs(5);
 pub(crate) struct Node {
     pub(crate) report: NodeReport,
     pub(crate) lost_since: Option<Instant>,
-    pub(crate) room: Room,
-    asked: Option<u64>,
+    pub(crate) capacity: Capacity,
+    listing_in_flight: Option<u64>,
     retry_at: Option<Instant>,
 }
 
@@ -50,7 +50,7 @@ pub(crate) enum Change {
     /// At most the worker's load changed.
     Load,
     /// The worker's status, job classes or labels changed.
-    Fitness,
+    Eligibility,
     /// The worker is new, has reconnected or has restarted.
     Presence,
 }
@@ -61,12 +61,12 @@ pub(crate) struct Nodes {
     /// The workers whose tasks need to be listed.
     to_list: BTreeSet<NodeId>,
     /// The workers with tasks that have never been listed, and the deadline for waiting for them.
-    unheard: BTreeSet<NodeId>,
-    listens_until: Option<Instant>,
+    never_listed: BTreeSet<NodeId>,
+    first_listings_deadline: Option<Instant>,
     /// The sequence number of the last listing that was requested.
     listings: u64,
     in_flight: usize,
-    round: Round,
+    round: ListingRound,
     /// The workers that the cluster no longer admits.
     pub(crate) revoked: BTreeSet<NodeId>,
 }
@@ -101,14 +101,14 @@ impl Nodes {
             if self.table.len() >= NODES_MAX {
                 return None;
             }
-            let (name, mut room) = (report.node.clone(), Room::default());
-            room.handle_report(now, report.tasks);
-            let node = Node { report, lost_since: None, room, asked: None, retry_at: None };
-            self.listens_until.get_or_insert(now + FIRST_LISTINGS_MAX);
+            let (name, mut capacity) = (report.node.clone(), Capacity::default());
+            capacity.handle_report(now, report.tasks);
+            let node = Node { report, lost_since: None, capacity, listing_in_flight: None, retry_at: None };
+            self.first_listings_deadline.get_or_insert(now + FIRST_LISTINGS_MAX);
             if node.is_connected() && node.report.tasks > 0 {
                 // The worker may be running tasks whose records are lost.
                 self.to_list.insert(name.clone());
-                self.unheard.insert(name.clone());
+                self.never_listed.insert(name.clone());
             }
             self.table.insert(name, node);
             return Some(Change::Presence);
@@ -118,24 +118,24 @@ impl Nodes {
         }
         let was_connected = node.is_connected();
         let is_new_boot = report.generation != node.report.generation;
-        let is_as_fit = (report.status, &report.labels, &report.classes)
+        let is_eligibility_unchanged = (report.status, &report.labels, &report.classes)
             == (node.report.status, &node.report.labels, &node.report.classes);
         if report.status != NodeStatus::NotConnected {
             node.lost_since = None;
         }
         if is_new_boot {
-            node.room = Room::default();
+            node.capacity = Capacity::default();
         }
-        node.room.handle_report(now, report.tasks);
+        node.capacity.handle_report(now, report.tasks);
         node.report = report;
         if node.is_connected() && (!was_connected || is_new_boot) {
             // List the worker's tasks again, and discard any listing in flight.
-            self.in_flight -= usize::from(node.asked.take().is_some());
+            self.in_flight -= usize::from(node.listing_in_flight.take().is_some());
             node.retry_at = None;
             self.to_list.insert(node.report.node.clone());
             return Some(Change::Presence);
         }
-        Some(if is_as_fit { Change::Load } else { Change::Fitness })
+        Some(if is_eligibility_unchanged { Change::Load } else { Change::Eligibility })
     }
 
     /// Marks a worker as lost. Returns `false` if it is unknown or already lost.
@@ -144,43 +144,43 @@ impl Nodes {
             return false;
         };
         node.lost_since = Some(now);
-        self.unheard.remove(name);
-        self.in_flight -= usize::from(node.asked.take().is_some());
+        self.never_listed.remove(name);
+        self.in_flight -= usize::from(node.listing_in_flight.take().is_some());
         true
     }
 
     pub(crate) fn remove(&mut self, name: &NodeId) {
         if let Some(node) = self.table.remove(name) {
-            self.in_flight -= usize::from(node.asked.is_some());
+            self.in_flight -= usize::from(node.listing_in_flight.is_some());
             self.to_list.remove(name);
-            self.unheard.remove(name);
+            self.never_listed.remove(name);
         }
     }
 
     /// Returns the time until which starts are delayed, if a worker with tasks has yet to be listed for the
     /// first time.
-    pub(crate) fn listens(&self, now: Instant) -> Option<Instant> {
-        self.listens_until.filter(|until| now < *until && !self.unheard.is_empty())
+    pub(crate) fn starts_delayed_until(&self, now: Instant) -> Option<Instant> {
+        self.first_listings_deadline.filter(|until| now < *until && !self.never_listed.is_empty())
     }
 
     /// Counts a task that is being started on the worker.
     pub(crate) fn count_sent(&mut self, name: &NodeId) {
         if let Some(node) = self.table.get_mut(name) {
-            node.room.count_start();
+            node.capacity.count_start();
         }
     }
 
     /// Counts a task that has ended on the worker.
     pub(crate) fn count_ended(&mut self, name: &NodeId) {
         if let Some(node) = self.table.get_mut(name) {
-            node.room.count_end();
+            node.capacity.count_end();
         }
     }
 
     /// Records that the worker refused a task of `class` because it is full.
     pub(crate) fn refuse(&mut self, now: Instant, name: &NodeId, class: &Class) {
         if let Some(node) = self.table.get_mut(name) {
-            node.room.refuse(now, class);
+            node.capacity.refuse(now, class);
         }
     }
 
@@ -194,7 +194,7 @@ impl Nodes {
     }
 
     /// Schedules the periodic listing of the next worker in the round, if one is due.
-    pub(crate) fn go_round(&mut self, now: Instant) {
+    pub(crate) fn advance_round(&mut self, now: Instant) {
         let has_tasks = |(_, node): &(&NodeId, &Node)| node.is_connected() && node.report.tasks > 0;
         let workers = || self.table.iter().filter(has_tasks).map(|(name, _)| name.clone()).collect();
         if let Some(name) = self.round.next(now, workers)
@@ -210,13 +210,15 @@ impl Nodes {
     }
 
     /// Returns the worker and sequence number of the next listing to request, and marks it as in flight.
-    pub(crate) fn ask(&mut self, now: Instant) -> Option<(NodeId, u64)> {
+    pub(crate) fn next_listing(&mut self, now: Instant) -> Option<(NodeId, u64)> {
         if self.in_flight >= LISTINGS_IN_FLIGHT_MAX {
             return None;
         }
         let is_due = |name: &&NodeId| {
             let due = |node: &Node| {
-                node.asked.is_none() && node.is_connected() && node.retry_at.is_none_or(|at| at <= now)
+                node.listing_in_flight.is_none()
+                    && node.is_connected()
+                    && node.retry_at.is_none_or(|at| at <= now)
             };
             self.table.get(*name).is_some_and(due)
         };
@@ -225,18 +227,24 @@ impl Nodes {
         let node = self.table.get_mut(&name)?;
         self.listings += 1;
         self.in_flight += 1;
-        (node.asked, node.retry_at) = (Some(self.listings), None);
+        (node.listing_in_flight, node.retry_at) = (Some(self.listings), None);
         Some((name, self.listings))
     }
 
     /// Records that a listing completed or failed. Returns `false` if it is not the listing in flight for
     /// this worker.
-    pub(crate) fn answer(&mut self, now: Instant, name: &NodeId, listing: u64, is_complete: bool) -> bool {
-        let asked = |node: &&mut Node| node.asked == Some(listing);
-        let Some(node) = self.table.get_mut(name).filter(asked) else { return false };
-        node.asked = None;
+    pub(crate) fn finish_listing(
+        &mut self,
+        now: Instant,
+        name: &NodeId,
+        listing: u64,
+        is_complete: bool,
+    ) -> bool {
+        let is_expected = |node: &&mut Node| node.listing_in_flight == Some(listing);
+        let Some(node) = self.table.get_mut(name).filter(is_expected) else { return false };
+        node.listing_in_flight = None;
         self.in_flight -= 1;
-        self.unheard.remove(name);
+        self.never_listed.remove(name);
         if !is_complete {
             node.retry_at = Some(now + LISTING_RETRY);
             self.to_list.insert(name.clone());
@@ -251,7 +259,7 @@ impl Nodes {
         }
         let waiting = self.to_list.iter().filter_map(|name| self.table.get(name));
         waiting
-            .filter(|node| node.asked.is_none() && node.is_connected())
+            .filter(|node| node.listing_in_flight.is_none() && node.is_connected())
             .filter_map(|node| node.retry_at)
             .min()
     }

@@ -22,7 +22,7 @@ pub enum PolicyError {
 }
 
 /// Rejects a duration above `DURATION_MAX`. `what` names the setting in the error.
-pub(crate) fn checked(what: &'static str, time: Duration) -> Result<(), PolicyError> {
+pub(crate) fn check_duration(what: &'static str, time: Duration) -> Result<(), PolicyError> {
     if time > DURATION_MAX { Err(PolicyError::TooLong(what)) } else { Ok(()) }
 }
 
@@ -77,13 +77,13 @@ impl Default for RestartPolicy {
 
 impl RestartPolicy {
     pub(crate) fn check(&self) -> Result<(), PolicyError> {
-        checked("the maximum restart backoff", self.pause_max)?;
-        checked("the restart window", self.window)?;
+        check_duration("the maximum restart backoff", self.pause_max)?;
+        check_duration("the restart window", self.window)?;
         if self.pause_initial > self.pause_max { Err(PolicyError::PausesCrossed) } else { Ok(()) }
     }
 
     /// Returns the backoff after `failures` consecutive failures, before jitter is added.
-    pub(crate) fn pause(&self, failures: u32) -> Duration {
+    pub(crate) fn backoff(&self, failures: u32) -> Duration {
         let doublings = failures.saturating_sub(1).min(31);
         self.pause_initial.saturating_mul(1 << doublings).min(self.pause_max)
     }
@@ -125,8 +125,10 @@ impl LostPolicy {
     pub(crate) fn check(self) -> Result<(), PolicyError> {
         match self {
             Self::Keep => Ok(()),
-            Self::StopAfter(after) => checked("the delay before a lost worker stops the task", after),
-            Self::Replace { lost_after } => checked("the delay before a lost task is replaced", lost_after),
+            Self::StopAfter(after) => check_duration("the delay before a lost worker stops the task", after),
+            Self::Replace { lost_after } => {
+                check_duration("the delay before a lost task is replaced", lost_after)
+            }
         }
     }
 }
@@ -156,8 +158,8 @@ impl Default for UpdatePolicy {
 
 impl UpdatePolicy {
     pub(crate) fn check(&self) -> Result<(), PolicyError> {
-        checked("the time until an instance counts as healthy", self.healthy_after)?;
-        checked("the progress deadline", self.progress_deadline)?;
+        check_duration("the time until an instance counts as healthy", self.healthy_after)?;
+        check_duration("the progress deadline", self.progress_deadline)?;
         if self.max_parallel == 0 { Err(PolicyError::NothingInParallel) } else { Ok(()) }
     }
 }
@@ -167,15 +169,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_double_up_to_the_longest() {
+    fn backoff_doubles_up_to_the_maximum() {
         let policy = RestartPolicy::default();
-        let seconds: Vec<u64> = (1..=11).map(|failures| policy.pause(failures).as_secs()).collect();
+        let seconds: Vec<u64> = (1..=11).map(|failures| policy.backoff(failures).as_secs()).collect();
         assert_eq!(seconds, [1, 2, 4, 8, 16, 32, 64, 128, 256, 300, 300]);
-        assert_eq!(policy.pause(u32::MAX), policy.pause_max);
+        assert_eq!(policy.backoff(u32::MAX), policy.pause_max);
     }
 
     #[test]
-    fn times_without_an_end_are_refused() {
+    fn invalid_policies_are_rejected() {
         assert_eq!(
             LostPolicy::StopAfter(Duration::MAX).check(),
             Err(PolicyError::TooLong("the delay before a lost worker stops the task"))

@@ -124,23 +124,23 @@ impl InstanceRecord {
 
     /// Returns the worker of `attempt`, if the record contains it.
     pub(crate) fn node_of(&self, attempt: Attempt) -> Option<&NodeId> {
-        let present = self.place.as_ref().filter(|_| self.attempt == attempt).map(|place| &place.node);
+        let current = self.place.as_ref().filter(|_| self.attempt == attempt).map(|place| &place.node);
         let mut ended = self.ended.iter().rev().filter(|ended| ended.attempt == attempt);
-        present.or_else(|| ended.find_map(|ended| ended.node.as_ref()))
+        current.or_else(|| ended.find_map(|ended| ended.node.as_ref()))
     }
 
     /// Appends an ended attempt to the history. Attempts that may still be running are evicted last, because
     /// their tasks must still be found.
     pub(crate) fn push(&mut self, ended: EndedAttempt) {
         if self.ended.len() >= Self::HISTORY_MAX {
-            let place = self.ended.iter().position(|ended| !ended.may_run).unwrap_or(0);
-            self.ended.remove(place);
+            let index = self.ended.iter().position(|ended| !ended.may_run).unwrap_or(0);
+            self.ended.remove(index);
         }
         self.ended.push(ended);
     }
 
     /// Truncates a record from another node to the size limits.
-    pub(crate) fn clipped(mut self) -> Self {
+    pub(crate) fn truncated(mut self) -> Self {
         let surplus = self.ended.len().saturating_sub(Self::HISTORY_MAX);
         self.ended.drain(..surplus);
         for ended in &mut self.ended {

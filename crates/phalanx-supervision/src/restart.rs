@@ -3,14 +3,14 @@
 use std::time::{Duration, Instant};
 
 use crate::end::{End, EndKind};
-use crate::instance::{Instance, Moment};
+use crate::instance::{Context, Instance};
 use crate::policy::{LostPolicy, RestartWhen};
 use crate::record::{EndedAttempt, InstanceRecord};
 use crate::spec::JobSpec;
 use crate::state::InstanceState;
 
 /// The shortest backoff of an instance that was stopped from outside twice in a row before it was healthy.
-const INTERRUPTED_PAUSE_MIN: Duration = Duration::from_secs(1);
+const INTERRUPTED_BACKOFF_MIN: Duration = Duration::from_secs(1);
 
 /// The in-memory failure counters of an instance, which its record does not hold.
 #[derive(Debug, Default)]
@@ -88,14 +88,14 @@ impl InstanceRecord {
 
 impl Instance {
     /// Records that the task ended on its own, which the restart policy counts.
-    pub(crate) fn end(&mut self, end: End, spec: &JobSpec, moment: &mut Moment<'_>) {
-        let is_over = |since: Instant| moment.now.saturating_duration_since(since) > spec.restart.window;
+    pub(crate) fn end(&mut self, end: End, spec: &JobSpec, context: &mut Context<'_>) {
+        let is_over = |since: Instant| context.now.saturating_duration_since(since) > spec.restart.window;
         if end.kind == EndKind::Succeeded || self.running_since.is_some_and(is_over) {
             self.reset_failures();
         }
         if end.kind != EndKind::Succeeded {
             if self.failures.window_start.is_none_or(is_over) {
-                self.failures.window_start = Some(moment.now);
+                self.failures.window_start = Some(context.now);
                 if spec.restart.restarts_max.is_some() {
                     self.record.failures = 0;
                 }
@@ -103,35 +103,35 @@ impl Instance {
             self.record.failures = self.record.failures.saturating_add(1);
             self.failures.streak = self.failures.streak.saturating_add(1);
         }
-        self.close(end.state(), end, false, moment);
+        self.close(end.state(), end, false, context);
         if let Some(ended) = self.record.ended.last_mut() {
             ended.counts = true;
         }
-        self.wait_for(spec.restart.pause(self.failures.streak), moment);
+        self.back_off(spec.restart.backoff(self.failures.streak), context);
     }
 
     /// Records that the task was stopped from outside or died with its worker. This does not count as a
     /// failure: another attempt follows at once, on another worker if possible. Repeated interruptions back
     /// off, so that they do not keep the cluster busy.
-    pub(crate) fn interrupt(&mut self, end: End, spec: &JobSpec, moment: &mut Moment<'_>) {
-        let has_run = |since: Instant| moment.now >= since + spec.update.healthy_after;
+    pub(crate) fn interrupt(&mut self, end: End, spec: &JobSpec, context: &mut Context<'_>) {
+        let has_run = |since: Instant| context.now >= since + spec.update.healthy_after;
         let was_healthy = self.state() == InstanceState::Running && self.running_since.is_some_and(has_run);
         let count = if was_healthy { 0 } else { self.failures.interruptions.saturating_add(1) };
         self.failures.interruptions = count;
         self.avoided = self.node().cloned();
-        self.close(end.state(), end, false, moment);
+        self.close(end.state(), end, false, context);
         if count > 1 {
-            self.wait_for(spec.restart.pause(count - 1).max(INTERRUPTED_PAUSE_MIN), moment);
+            self.back_off(spec.restart.backoff(count - 1).max(INTERRUPTED_BACKOFF_MIN), context);
         }
     }
 
     /// Replaces the attempt that has ended with a pending one.
     pub(crate) fn begin_next(&mut self) {
-        let (is_lost, was_asked) = self.record.end().map_or((false, false), |ended| {
+        let (is_lost, was_requested) = self.record.end().map_or((false, false), |ended| {
             (ended.state == InstanceState::Lost && !ended.counts, ended.was_asked)
         });
         self.record.replaces_lost |= is_lost;
-        if was_asked {
+        if was_requested {
             self.wait_until = None;
         }
         self.advance();

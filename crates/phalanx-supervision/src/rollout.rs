@@ -11,11 +11,11 @@ use phalanx_base::planted;
 
 use crate::event::JobEvent;
 use crate::instance::{Change, Instance};
-use crate::job::{Fate, Job};
+use crate::job::{Desired, Job};
 use crate::job_record::UpdateState;
 use crate::name::InstanceName;
 use crate::nodes::{Node, Nodes};
-use crate::reconcile::Turn;
+use crate::reconcile::Pass;
 use crate::spec::JobSpec;
 use crate::state::InstanceState;
 use crate::text;
@@ -45,7 +45,7 @@ impl Instance {
     /// Returns whether the instance holds an update slot, assuming that an update is in progress.
     pub(crate) fn holds_update_slot(&self, spec: &JobSpec) -> bool {
         match self.record.task_version == spec.task_version {
-            true => !self.is_proven,
+            true => !self.is_verified,
             false => self.change == Some(Change::Update),
         }
     }
@@ -54,61 +54,61 @@ impl Instance {
     /// new version.
     pub(crate) fn was_stopped_for_update(&self, spec: &JobSpec) -> bool {
         let record = &self.record;
-        let was_asked = || record.last_run().is_some_and(|run| run.was_asked);
+        let was_requested = || record.last_run().is_some_and(|run| run.was_asked);
         match record.state {
             InstanceState::Stopping => record.task_version < spec.task_version,
-            InstanceState::Pending => record.task_version == 0 && was_asked(),
+            InstanceState::Pending => record.task_version == 0 && was_requested(),
             _ => false,
         }
     }
 }
 
 /// Starts an update if the job has instances of an old version.
-pub(crate) fn begin(job: &mut Job, turn: &mut Turn<'_>) {
+pub(crate) fn begin(job: &mut Job, pass: &mut Pass<'_>) {
     if job.spec.stopped || job.is_removed {
         job.rollout = None;
         return;
     }
     let needs_update = |one: &Instance| one.is_outdated(&job.spec) || one.change == Some(Change::Update);
-    if job.rollout.is_none() && job.wanted(turn.nodes).any(needs_update) {
-        job.rollout = Some(Rollout::new(UpdateState::InProgress, turn.now));
+    if job.rollout.is_none() && job.wanted(pass.nodes).any(needs_update) {
+        job.rollout = Some(Rollout::new(UpdateState::InProgress, pass.now));
         let (job, task_version) = (job.spec.name.clone(), job.spec.task_version);
-        turn.events.push(JobEvent::RolloutStarted { job, task_version });
+        pass.events.push(JobEvent::RolloutStarted { job, task_version });
     }
 }
 
 /// Frees the slots of healthy instances, then completes, pauses or continues the update.
-pub(crate) fn advance(job: &mut Job, turn: &mut Turn<'_>) {
+pub(crate) fn advance(job: &mut Job, pass: &mut Pass<'_>) {
     if job.rollout.is_none() {
         return job.mark_stable();
     }
-    let has_progressed = free_slots(job, turn);
+    let has_progressed = free_slots(job, pass);
     let (name, task_version) = (job.spec.name.clone(), job.spec.task_version);
-    let outdated = job.wanted(turn.nodes).filter(|one| one.is_outdated(&job.spec)).count();
-    let held = job.wanted(turn.nodes).filter(|one| one.holds_update_slot(&job.spec)).count();
+    let outdated = job.wanted(pass.nodes).filter(|one| one.is_outdated(&job.spec)).count();
+    let held = job.wanted(pass.nodes).filter(|one| one.holds_update_slot(&job.spec)).count();
     if has_progressed {
-        turn.events.push(JobEvent::RolloutProgressed { job: name.clone(), outdated });
+        pass.events.push(JobEvent::RolloutProgressed { job: name.clone(), outdated });
     }
     if outdated + held == 0 {
         job.rollout = None;
         job.mark_stable();
-        return turn.events.push(JobEvent::RolloutComplete { job: name, task_version });
+        return pass.events.push(JobEvent::RolloutComplete { job: name, task_version });
     }
     if job.is_paused() {
         return;
     }
-    let failure = failure(job, turn.nodes);
+    let failure = failure(job, pass.nodes);
     let Some(rollout) = &mut job.rollout else { return };
     // An update that only waits for old instances on lost workers has no deadline: it continues when they return.
     if has_progressed || held == 0 {
-        rollout.progress_at = turn.now;
+        rollout.progress_at = pass.now;
     }
     let deadline = rollout.progress_at + job.spec.update.progress_deadline;
     let reason = match failure {
         Some(reason) => text::reason(reason),
-        None if turn.now < deadline || held == 0 => {
-            if replace(job, held, turn) > 0 {
-                turn.wake(deadline);
+        None if pass.now < deadline || held == 0 => {
+            if replace(job, held, pass) > 0 {
+                pass.wake(deadline);
             }
             return;
         }
@@ -118,26 +118,26 @@ pub(crate) fn advance(job: &mut Job, turn: &mut Turn<'_>) {
         None => "no instance became healthy before the deadline".to_owned(),
     };
     rollout.state = UpdateState::Paused { reason: reason.clone() };
-    turn.events.push(JobEvent::RolloutPaused { job: name, reason });
+    pass.events.push(JobEvent::RolloutPaused { job: name, reason });
 }
 
 /// Marks the instances that have been healthy in the new version for long enough, or have succeeded. Returns
 /// whether there were any.
-fn free_slots(job: &mut Job, turn: &mut Turn<'_>) -> bool {
+fn free_slots(job: &mut Job, pass: &mut Pass<'_>) -> bool {
     let mut has_progressed = false;
-    let is_unproven =
-        |one: &&mut Instance| one.record.task_version == job.spec.task_version && !one.is_proven;
-    for instance in job.instances.values_mut().filter(is_unproven) {
+    let is_unverified =
+        |one: &&mut Instance| one.record.task_version == job.spec.task_version && !one.is_verified;
+    for instance in job.instances.values_mut().filter(is_unverified) {
         match instance.healthy_at(&job.spec) {
-            _ if instance.record.has_succeeded(&job.spec) => instance.is_proven = true,
-            Some(at) if at <= turn.now => instance.is_proven = true,
-            Some(at) => turn.wake(at),
+            _ if instance.record.has_succeeded(&job.spec) => instance.is_verified = true,
+            Some(at) if at <= pass.now => instance.is_verified = true,
+            Some(at) => pass.wake(at),
             None => {
-                instance.is_proven =
+                instance.is_verified =
                     planted!("unknown-is-healthy") && instance.state() == InstanceState::Unknown
             }
         }
-        has_progressed |= instance.is_proven;
+        has_progressed |= instance.is_verified;
     }
     has_progressed
 }
@@ -155,9 +155,9 @@ fn failure(job: &Job, nodes: &Nodes) -> Option<String> {
 }
 
 /// Stops as many old tasks as there are free slots. Returns how many slots are held afterwards.
-fn replace(job: &mut Job, mut held: usize, turn: &mut Turn<'_>) -> usize {
+fn replace(job: &mut Job, mut held: usize, pass: &mut Pass<'_>) -> usize {
     let is_reachable =
-        |one: &Instance| one.node().and_then(|node| turn.nodes.node(node)).is_some_and(Node::is_connected);
+        |one: &Instance| one.node().and_then(|node| pass.nodes.node(node)).is_some_and(Node::is_connected);
     let is_old = |one: &&Instance| one.is_outdated(&job.spec) && is_reachable(one);
     // An old instance is down while it moves without overlap, and may be down until a listing has found it.
     let is_down = |one: &&Instance| match one.change {
@@ -165,13 +165,13 @@ fn replace(job: &mut Job, mut held: usize, turn: &mut Turn<'_>) -> usize {
         Some(Change::Update) => false,
         None => one.state() == InstanceState::Unknown && is_old(one),
     };
-    let slots = job.max_parallel().saturating_sub(job.wanted(turn.nodes).filter(is_down).count());
+    let slots = job.max_parallel().saturating_sub(job.wanted(pass.nodes).filter(is_down).count());
     // A per-node instance can restart only on its own worker.
     let can_restart = |one: &&Instance| match &one.record.instance {
-        InstanceName::Node(node) => turn.nodes.node(node).is_some_and(|node| node.status().takes_tasks()),
+        InstanceName::Node(node) => pass.nodes.node(node).is_some_and(|node| node.status().takes_tasks()),
         InstanceName::Index(_) => true,
     };
-    let old = job.wanted(turn.nodes).filter(is_old).filter(can_restart);
+    let old = job.wanted(pass.nodes).filter(is_old).filter(can_restart);
     let running = old.filter(|one| one.state() == InstanceState::Running);
     let names: Vec<InstanceName> = running.map(|one| one.record.instance.clone()).collect();
     for name in &names {
@@ -184,32 +184,32 @@ fn replace(job: &mut Job, mut held: usize, turn: &mut Turn<'_>) -> usize {
             held += 1;
         }
         instance.change = Some(Change::Update);
-        instance.go(
+        instance.transition(
             InstanceState::Stopping,
             "the instance is being replaced by a new version",
-            &mut turn.moment(),
+            &mut pass.context(),
         );
     }
     if held == 0 && names.is_empty() {
-        release_pending(job, turn);
+        release_pending(job, pass);
     }
     held
 }
 
 /// Switches the instances that are waiting to restart in the stable version to the new one, once all others
 /// are healthy in it.
-fn release_pending(job: &mut Job, turn: &mut Turn<'_>) {
+fn release_pending(job: &mut Job, pass: &mut Pass<'_>) {
     let is_waiting = |(name, one): &(&InstanceName, &Instance)| {
         one.state() == InstanceState::Pending
             && one.is_outdated(&job.spec)
-            && job.fate(name, turn.nodes) == Fate::Run
+            && job.desired(name, pass.nodes) == Desired::Run
     };
     let names: Vec<InstanceName> =
         job.instances.iter().filter(is_waiting).map(|(name, _)| name.clone()).collect();
     for name in &names {
         if let Some(instance) = job.instances.get_mut(name) {
             instance.set_task_version(0);
-            turn.is_unfinished = true;
+            pass.is_unfinished = true;
         }
     }
 }

@@ -7,7 +7,7 @@ use phalanx_placement::{Class, Preferences, Requirements};
 use serde::{Deserialize, Serialize};
 
 use crate::name::JobName;
-use crate::policy::{LostPolicy, PolicyError, RestartPolicy, UpdatePolicy, checked};
+use crate::policy::{LostPolicy, PolicyError, RestartPolicy, UpdatePolicy, check_duration};
 
 /// How many instances a job has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,7 +55,7 @@ pub struct JobSpec {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SpecError {
     /// The body is longer than [`JobSpec::BODY_BYTES_MAX`].
-    #[error("{}", refused_body(*.length))]
+    #[error("{}", body_error_message(*.length))]
     Body {
         /// The length of the body in bytes, or [`usize::MAX`] if the input could not be encoded.
         length: usize,
@@ -100,7 +100,7 @@ pub enum SpecError {
     Policy(#[from] PolicyError),
 }
 
-fn refused_body(length: usize) -> String {
+fn body_error_message(length: usize) -> String {
     match length {
         usize::MAX => "cannot encode the job's task input; see the log for its type and the cause".to_owned(),
         _ => format!(
@@ -191,7 +191,7 @@ impl JobSpec {
         self.restart.check()?;
         self.on_lost.check()?;
         self.update.check()?;
-        checked("the stop grace period", self.stop_grace)?;
+        check_duration("the stop grace period", self.stop_grace)?;
         Ok(())
     }
 
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_of_what_runs_raises_the_tasks_version() {
+    fn changing_the_task_raises_the_task_version() {
         let first = spec();
         let scaled = JobSpec { count: Count::Exactly(5), ..first.clone() }.after(&first);
         assert_eq!((scaled.version, scaled.task_version), (2, 1));
@@ -233,13 +233,13 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_without_knowing_the_last_version_is_a_change_of_it() {
+    fn stale_spec_is_rebased_on_the_known_version() {
         let known = JobSpec { version: 7, task_version: 6, ..spec() };
         assert_eq!(known.rebased(&known), None);
         assert_eq!(known.clone().after(&known).rebased(&known), None);
-        let unknowing = JobSpec { body: Bytes::from_static(b"8081"), ..spec() };
-        let rebased = unknowing.rebased(&known).unwrap();
-        assert_eq!((rebased.version, rebased.task_version, &rebased.body), (8, 8, &unknowing.body));
+        let stale = JobSpec { body: Bytes::from_static(b"8081"), ..spec() };
+        let rebased = stale.rebased(&known).unwrap();
+        assert_eq!((rebased.version, rebased.task_version, &rebased.body), (8, 8, &stale.body));
         let same_version = JobSpec { count: Count::Exactly(9), ..known.clone() };
         assert_eq!(
             same_version.rebased(&known).map(|spec| (spec.version, spec.count)),
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_are_said() {
+    fn specs_beyond_the_limits_are_rejected() {
         assert_eq!(spec().check(), Ok(()));
         let long = JobSpec { body: Bytes::from(vec![0; JobSpec::BODY_BYTES_MAX + 1]), ..spec() };
         assert_eq!(long.check(), Err(SpecError::Body { length: 32_769 }));
@@ -258,16 +258,16 @@ mod tests {
         assert_eq!(many.check(), Err(SpecError::Count { count: 100_001 }));
         let endless = JobSpec { stop_grace: Duration::MAX, ..spec() };
         assert_eq!(endless.check(), Err(SpecError::Policy(PolicyError::TooLong("the stop grace period"))));
-        let word = format!("a{}", "b".repeat(60));
-        let selector: phalanx_placement::Selector = vec![word; 60].join(" && ").parse().unwrap();
+        let label = format!("a{}", "b".repeat(60));
+        let selector: phalanx_placement::Selector = vec![label; 60].join(" && ").parse().unwrap();
         let preferences = (0..5)
             .fold(Preferences::default(), |preferences, _| preferences.prefer(selector.clone(), 1).unwrap());
-        let wordy = JobSpec { preferences, ..spec() };
-        assert!(matches!(wordy.check(), Err(SpecError::Placement { .. })));
+        let oversized = JobSpec { preferences, ..spec() };
+        assert!(matches!(oversized.check(), Err(SpecError::Placement { .. })));
     }
 
     #[test]
-    fn the_largest_spec_fits_where_it_is_kept() {
+    fn largest_spec_fits_in_64_kib() {
         let selector = format!("a{}", "b".repeat(60));
         let mut largest = spec();
         largest.body = Bytes::from(vec![7; JobSpec::BODY_BYTES_MAX]);

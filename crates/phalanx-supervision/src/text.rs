@@ -41,7 +41,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_kept_is_within_its_caps(lines in prop::collection::vec("[aä]{0,90}", 0..70), long in "[aö]{0,300}") {
+        fn truncated_text_is_within_the_limits(lines in prop::collection::vec("[aä]{0,90}", 0..70), long in "[aö]{0,300}") {
             let kept = last_lines(lines.clone());
             prop_assert!(kept.len() <= LAST_LINES_MAX);
             prop_assert!(kept.iter().map(|line| line.len() + 1).sum::<usize>() <= LAST_LINES_BYTES_MAX);
@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn one_line_that_is_too_long_is_cut() {
+    fn overlong_line_is_truncated() {
         let kept = last_lines(vec!["x".repeat(9_000)]);
         assert_eq!((kept.len(), kept[0].len()), (1, LAST_LINES_BYTES_MAX - 1));
         assert_eq!(reason("ä".repeat(200)).len(), REASON_BYTES_MAX);

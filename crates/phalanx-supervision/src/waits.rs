@@ -30,11 +30,11 @@ impl InstanceRecord {
     }
 
     /// Adds or updates the marker that no worker has capacity. Returns whether the record changed.
-    pub(crate) fn note_no_room(&mut self, reason: &str) -> bool {
+    pub(crate) fn mark_no_capacity(&mut self, reason: &str) -> bool {
         if self.state != InstanceState::Pending || self.waits_for() == Some(reason) {
             return false;
         }
-        self.forget_no_room();
+        self.clear_no_capacity();
         self.push(EndedAttempt {
             attempt: Attempt(0),
             task_version: self.task_version,
@@ -51,7 +51,7 @@ impl InstanceRecord {
 
     /// Removes the marker that no worker has capacity, so that it does not displace real attempts from the
     /// history.
-    pub(crate) fn forget_no_room(&mut self) {
+    pub(crate) fn clear_no_capacity(&mut self) {
         self.ended.retain(|ended| !ended.found_no_room());
     }
 }

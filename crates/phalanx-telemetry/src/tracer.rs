@@ -53,9 +53,9 @@ where
         let builder =
             SpanBuilder::from_name(info.to_string()).with_kind(kind).with_attributes(attributes(info));
         let parent = context_of(info.parent);
-        let begun = Begun(parent.with_span(self.0.build_with_context(builder, &parent)));
+        let active = ActiveSpan(parent.with_span(self.0.build_with_context(builder, &parent)));
         // Without a provider, the span context is invalid and there is no span.
-        parent_of(&begun.0).is_some().then(|| Box::new(begun) as Box<dyn Span>)
+        parent_of(&active.0).is_some().then(|| Box::new(active) as Box<dyn Span>)
     }
 }
 
@@ -87,9 +87,9 @@ fn parent_of(context: &Context) -> Option<TraceParent> {
 }
 
 /// A started span, held in the context that its children use as their parent.
-struct Begun(Context);
+struct ActiveSpan(Context);
 
-impl Span for Begun {
+impl Span for ActiveSpan {
     fn trace(&self) -> TraceParent {
         parent_of(&self.0).expect("the span context was validated when the span began")
     }

@@ -32,7 +32,7 @@ fn start(port: u16, more: &[(&str, &str)]) -> Otlp {
     Otlp::from_variables(variables, [], Arc::new(Counting::default())).unwrap().unwrap()
 }
 
-fn tell(otlp: &Otlp, spans: usize) {
+fn emit_spans(otlp: &Otlp, spans: usize) {
     let tracer = otlp.provider().tracer("test");
     (0..spans).for_each(|_| drop(tracer.start("span")));
 }
@@ -57,13 +57,13 @@ async fn collector(answer: Option<&'static str>) -> u16 {
 }
 
 #[tokio::test]
-async fn what_a_collector_does_not_take_is_dropped_and_counted() {
+async fn rejected_spans_are_dropped_and_counted() {
     let closed = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().port();
     let refusing =
         collector(Some("HTTP/1.1 400 Bad Request\r\ncontent-length: 0\r\nconnection: close\r\n\r\n")).await;
     for port in [closed, refusing] {
         let otlp = start(port, &[("OTEL_EXPORTER_OTLP_TIMEOUT", "200")]);
-        tell(&otlp, 3);
+        emit_spans(&otlp, 3);
         timeout(Duration::from_secs(20), async {
             while otlp.dropped() < 3 {
                 tokio::task::yield_now().await;
@@ -76,13 +76,13 @@ async fn what_a_collector_does_not_take_is_dropped_and_counted() {
 }
 
 #[tokio::test]
-async fn a_silent_collector_fills_a_queue_and_holds_up_neither_spans_nor_the_end() {
+async fn unresponsive_collector_blocks_neither_spans_nor_shutdown() {
     let otlp = start(
         collector(None).await,
         &[("OTEL_BSP_MAX_QUEUE_SIZE", "8"), ("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", "2")],
     );
     // This does not yield, so the export task cannot take a span from the queue meanwhile.
-    tell(&otlp, 20);
+    emit_spans(&otlp, 20);
     assert_eq!(otlp.dropped(), 12);
     timeout(Duration::from_secs(20), otlp.close(Duration::from_millis(50))).await.unwrap();
 }

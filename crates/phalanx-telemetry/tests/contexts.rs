@@ -9,7 +9,7 @@ use phalanx_jobs::Tracer;
 use phalanx_telemetry::OpenTelemetry;
 
 #[test]
-fn the_span_that_the_program_is_in_is_found() {
+fn current_application_span_is_found() {
     let provider = SdkTracerProvider::builder().build();
     let tracer = provider.tracer("program");
     let ours = OpenTelemetry::new(tracer.clone());
@@ -27,6 +27,6 @@ fn the_span_that_the_program_is_in_is_found() {
 }
 
 #[test]
-fn without_a_provider_there_is_none() {
+fn no_span_is_current_without_a_provider() {
     assert_eq!(phalanx_telemetry::tracer().current(), None);
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::topic::{Checked, TopicError, TopicName, check};
+use crate::topic::{ParseVisitor, TopicError, TopicName, check};
 
 /// An MQTT topic filter, such as `plant/+/heat`. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -24,8 +24,8 @@ impl Filter {
         let mut levels = text.split('/').peekable();
         while let Some(level) = levels.next() {
             let has_wildcard = level.bytes().any(|byte| matches!(byte, b'+' | b'#'));
-            let is_right = level == "+" || level == "#" && levels.peek().is_none();
-            if has_wildcard && !is_right {
+            let is_valid = level == "+" || level == "#" && levels.peek().is_none();
+            if has_wildcard && !is_valid {
                 return Err(TopicError::Misplaced);
             }
         }
@@ -137,7 +137,7 @@ impl Serialize for Filter {
 
 impl<'de> Deserialize<'de> for Filter {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_str(Checked(Self::new))
+        deserializer.deserialize_str(ParseVisitor(Self::new))
     }
 }
 
@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wildcards_are_whole_levels() {
+    fn wildcards_must_occupy_an_entire_level() {
         for text in ["+", "#", "/", "a/+/b", "+/+", "a/#", "+/#", "$SYS/#"] {
             assert_eq!(Filter::new(text).unwrap().as_str(), text);
         }
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_filter_names_the_topics_of_the_standard() {
+    fn filters_match_the_examples_of_the_specification() {
         let matches = |filter, topic| Filter::new(filter).unwrap().matches(&TopicName::new(topic).unwrap());
         for (filter, topic) in [
             ("sport/tennis/#", "sport/tennis"),
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_filter_covers_another_when_it_names_all_of_its_topics() {
+    fn filter_covers_another_if_it_matches_all_its_topics() {
         let covers = |one: &str, other: &str| Filter::new(one).unwrap().covers(&Filter::new(other).unwrap());
         for (one, other) in
             [("#", "a/+"), ("a/#", "a"), ("a/#", "a/#"), ("a/+", "a/b"), ("+/+", "a/+"), ("a/+/#", "a/b/c/#")]
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shared_subscription_names_its_group_before_its_topics() {
+    fn shared_subscription_has_a_share_name_and_a_filter() {
         let shared = |text: &str| Filter::new(text).unwrap().shared().map(|topics| topics.to_string());
         assert_eq!(shared("$share/workers/plant/+/#").as_deref(), Some("plant/+/#"));
         assert_eq!(shared("$share/workers//plant").as_deref(), Some("/plant"));

@@ -16,7 +16,7 @@ use crate::filter::Filter;
 use crate::topic::{LEVELS_MAX, TopicName};
 
 /// The number of level positions. A widened filter can have a `#` after the deepest level allowed.
-const PLACES: usize = LEVELS_MAX + 1;
+const POSITIONS: usize = LEVELS_MAX + 1;
 
 /// The keyed hash that identifies a filter to other nodes. Different filters collide only by chance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -24,7 +24,7 @@ pub(crate) struct Fingerprint(pub(crate) u64);
 
 /// Computes fingerprints. Nodes with the same key get the same results. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Hasher(Arc<[(u64, u64); PLACES]>);
+pub(crate) struct Hasher(Arc<[(u64, u64); POSITIONS]>);
 
 /// A filter's number of levels and the positions of its wildcards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -55,7 +55,7 @@ pub(crate) struct Probe {
 #[derive(Debug)]
 pub(crate) struct Levels {
     /// Prefix sums: `sums[n]` is the sum of the hashes of the first `n` levels.
-    sums: [u64; PLACES],
+    sums: [u64; POSITIONS],
     count: usize,
     is_reserved: bool,
 }
@@ -63,16 +63,16 @@ pub(crate) struct Levels {
 impl Hasher {
     pub(crate) fn new(key: [u8; 16]) -> Self {
         let key = SipHasher13::new_with_key(&key);
-        Self(Arc::new(std::array::from_fn(|place| {
-            let place = place as u8;
-            (key.hash(&[place, 0]), key.hash(&[place, 1]))
+        Self(Arc::new(std::array::from_fn(|position| {
+            let position = position as u8;
+            (key.hash(&[position, 0]), key.hash(&[position, 1]))
         })))
     }
 
     /// Creates a hasher that ignores level positions, so that filters such as `a/b` and `b/a` collide.
     #[cfg(test)]
     pub(crate) fn weak() -> Self {
-        Self(Arc::new([(1, 2); PLACES]))
+        Self(Arc::new([(1, 2); POSITIONS]))
     }
 
     pub(crate) fn filter(&self, filter: &Filter) -> Fingerprint {
@@ -81,33 +81,34 @@ impl Hasher {
 
     /// Returns the fingerprint of the widened form of `filter`; see [`Shape::wide`].
     pub(crate) fn wide(&self, filter: &Filter) -> Fingerprint {
-        self.sum(beginning(filter).chain(["#"]))
+        self.sum(literal_prefix(filter).chain(["#"]))
     }
 
     pub(crate) fn probe(&self, shape: Shape) -> Probe {
-        let plus = places(shape.plus).map(|place| self.number(place, "+"));
+        let plus = bit_positions(shape.plus).map(|position| self.hash_level(position, "+"));
         let plus = plus.fold(0, u64::wrapping_add);
-        let open = if shape.is_open { self.number(usize::from(shape.levels), "#") } else { 0 };
+        let open = if shape.is_open { self.hash_level(usize::from(shape.levels), "#") } else { 0 };
         Probe { shape, wildcards: plus.wrapping_add(open) }
     }
 
     pub(crate) fn topic(&self, topic: &TopicName) -> Levels {
-        let (mut sums, mut count) = ([0; PLACES], 0);
+        let (mut sums, mut count) = ([0; POSITIONS], 0);
         let levels = topic.as_str().as_bytes().split(|byte| *byte == b'/');
-        for (place, level) in levels.take(LEVELS_MAX).enumerate() {
-            count = place + 1;
-            sums[count] = self.number(place, level).wrapping_add(sums[place]);
+        for (position, level) in levels.take(LEVELS_MAX).enumerate() {
+            count = position + 1;
+            sums[count] = self.hash_level(position, level).wrapping_add(sums[position]);
         }
         Levels { sums, count, is_reserved: topic.is_reserved() }
     }
 
     fn sum<'a>(&self, levels: impl Iterator<Item = &'a str>) -> Fingerprint {
-        let numbers = levels.take(PLACES).enumerate().map(|(place, level)| self.number(place, level));
+        let numbers =
+            levels.take(POSITIONS).enumerate().map(|(position, level)| self.hash_level(position, level));
         Fingerprint(numbers.fold(0, u64::wrapping_add))
     }
 
-    fn number(&self, place: usize, level: impl AsRef<[u8]>) -> u64 {
-        let (first, second) = self.0[place];
+    fn hash_level(&self, position: usize, level: impl AsRef<[u8]>) -> u64 {
+        let (first, second) = self.0[position];
         SipHasher13::new_with_keys(first, second).hash(level.as_ref())
     }
 }
@@ -136,7 +137,7 @@ impl Shape {
 
     /// Returns the shape of the widened filter: the levels before the first wildcard, followed by `#`.
     pub(crate) fn wide(filter: &Filter) -> Self {
-        Self { plus: 0, levels: beginning(filter).count() as u8, is_open: true }
+        Self { plus: 0, levels: literal_prefix(filter).count() as u8, is_open: true }
     }
 
     /// Returns whether the shape is already widened: it ends with `#` and has no `+`.
@@ -164,9 +165,9 @@ impl TryFrom<(u8, u32, bool)> for Shape {
     type Error = ShapeError;
 
     fn try_from((levels, plus, is_open): (u8, u32, bool)) -> Result<Self, ShapeError> {
-        let is_sound =
+        let is_valid =
             usize::from(levels) <= LEVELS_MAX && u64::from(plus) < 1 << levels && (levels > 0 || is_open);
-        if is_sound { Ok(Self { plus, levels, is_open }) } else { Err(ShapeError) }
+        if is_valid { Ok(Self { plus, levels, is_open }) } else { Err(ShapeError) }
     }
 }
 
@@ -181,36 +182,37 @@ impl Levels {
         if !fits || self.is_reserved && shape.begins_with_wildcard() {
             return None;
         }
-        let covered = places(shape.plus).map(|place| self.sums[place + 1].wrapping_sub(self.sums[place]));
+        let covered = bit_positions(shape.plus)
+            .map(|position| self.sums[position + 1].wrapping_sub(self.sums[position]));
         let sum = self.sums[levels].wrapping_add(probe.wildcards);
         Some(Fingerprint(covered.fold(sum, u64::wrapping_sub)))
     }
 }
 
 /// Returns the levels of `filter` before its first wildcard.
-fn beginning(filter: &Filter) -> impl Iterator<Item = &str> {
+fn literal_prefix(filter: &Filter) -> impl Iterator<Item = &str> {
     filter.as_str().split('/').take_while(|level| !matches!(*level, "+" | "#"))
 }
 
 /// Returns the positions of the set bits, lowest first.
-fn places(mut bits: u32) -> impl Iterator<Item = usize> {
+fn bit_positions(mut bits: u32) -> impl Iterator<Item = usize> {
     std::iter::from_fn(move || {
-        let place = bits.trailing_zeros() as usize;
+        let position = bits.trailing_zeros() as usize;
         let is_left = bits != 0;
         bits &= bits.wrapping_sub(1);
-        is_left.then_some(place)
+        is_left.then_some(position)
     })
 }
 
 /// A hash map keyed by fingerprints. Fingerprints are already random, so they are not hashed again.
 #[expect(clippy::disallowed_types, reason = "the hasher is unseeded, so iteration order is deterministic")]
-pub(crate) type FingerprintMap<K, V> = std::collections::HashMap<K, V, BuildHasherDefault<AsItIs>>;
+pub(crate) type FingerprintMap<K, V> = std::collections::HashMap<K, V, BuildHasherDefault<IdentityHasher>>;
 
 /// A hasher that uses a `u64` as its own hash.
 #[derive(Debug, Default)]
-pub(crate) struct AsItIs(u64);
+pub(crate) struct IdentityHasher(u64);
 
-impl std::hash::Hasher for AsItIs {
+impl std::hash::Hasher for IdentityHasher {
     fn write(&mut self, bytes: &[u8]) {
         bytes.iter().for_each(|byte| self.write_u64(u64::from(*byte)));
     }
@@ -236,7 +238,7 @@ mod tests {
 
     /// Nodes of every version must compute the same fingerprints.
     #[test]
-    fn fingerprints_are_those_that_were_released() {
+    fn fingerprints_match_the_released_values() {
         let hasher = Hasher::new(*b"0123456789abcdef");
         let made = ["a/b", "a/+/#"].map(|text| hasher.filter(&filter(text)).0);
         assert_eq!(made, [8_020_191_037_551_754_984, 4_303_901_138_131_415_575]);
@@ -244,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shape_is_where_the_wildcards_are() {
+    fn shape_records_wildcard_positions() {
         let shape = |text: &str| <(u8, u32, bool)>::from(Shape::of(&filter(text)));
         assert_eq!(shape("a/+/c/+"), (4, 0b1010, false));
         assert_eq!(shape("a/#"), (1, 0, true));
@@ -255,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shape_that_no_filter_has_is_refused() {
+    fn invalid_shape_is_rejected() {
         let deepest = vec!["+"; LEVELS_MAX].join("/");
         for text in ["a", "#", "+/b/#", &deepest] {
             let shape = Shape::of(&filter(text));
@@ -269,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn the_wider_filter_of_the_deepest_one_names_its_topics() {
+    fn widened_filter_of_maximum_depth_matches_its_topic() {
         let hasher = Hasher::new([1; 16]);
         let text = vec!["a"; LEVELS_MAX].join("/");
         let (filter, topic) = (filter(&text), TopicName::new(&text).unwrap());

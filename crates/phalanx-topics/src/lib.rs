@@ -1,9 +1,8 @@
 #![doc = include_str!("../README.md")]
 
-mod announcing;
-mod exchange;
 #[cfg(test)]
-mod figures;
+mod benchmarks;
+mod exchange;
 mod filter;
 mod fingerprint;
 mod message;
@@ -11,6 +10,7 @@ mod now;
 mod outbox;
 mod peer;
 mod retained;
+mod route_sync;
 mod routes;
 #[cfg(test)]
 mod samples;

@@ -19,10 +19,10 @@ impl Now {
     }
 
     /// Converts Unix milliseconds to an instant. A time in the past becomes the current instant.
-    pub(crate) fn moment_of(&self, unix_ms: u64) -> Instant {
-        self.at + Duration::from_millis(unix_ms.saturating_sub(self.unix_ms).min(FAR_MS))
+    pub(crate) fn instant_at(&self, unix_ms: u64) -> Instant {
+        self.at + Duration::from_millis(unix_ms.saturating_sub(self.unix_ms).min(HORIZON_MS))
     }
 }
 
 /// Ten years, which is longer than any message is kept. Caps conversions to `Instant`.
-const FAR_MS: u64 = 10 * 365 * 24 * 60 * 60 * 1_000;
+const HORIZON_MS: u64 = 10 * 365 * 24 * 60 * 60 * 1_000;

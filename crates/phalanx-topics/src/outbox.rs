@@ -17,7 +17,7 @@ const MESSAGES_MAX: usize = 4_096;
 /// The unacknowledged messages for one boot of a node.
 #[derive(Debug)]
 pub(crate) struct Outbox {
-    waiting: VecDeque<Waiting>,
+    waiting: VecDeque<QueuedMessage>,
     /// The sequence number of the oldest queued message. Numbers start at 1.
     first: u64,
     bytes: usize,
@@ -25,7 +25,7 @@ pub(crate) struct Outbox {
 }
 
 #[derive(Debug)]
-struct Waiting {
+struct QueuedMessage {
     message: Arc<Message>,
     /// The publisher's receipt, if the publisher waits for the acknowledgement.
     receipt: Option<Receipt>,
@@ -40,7 +40,7 @@ impl Default for Outbox {
 impl Outbox {
     pub(crate) fn push(&mut self, message: Arc<Message>, receipt: Option<Receipt>) {
         self.bytes += message.bytes();
-        self.waiting.push_back(Waiting { message, receipt });
+        self.waiting.push_back(QueuedMessage { message, receipt });
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -67,11 +67,11 @@ impl Outbox {
         bytes_max: usize,
         at_least_one: bool,
     ) -> (u64, impl Iterator<Item = &Message>) {
-        let mut room = bytes_max;
+        let mut remaining = bytes_max;
         let messages = self.waiting.iter().take(MESSAGES_MAX).enumerate().map_while(move |(at, waiting)| {
             let bytes = waiting.message.bytes();
-            let fits = bytes <= room || at == 0 && at_least_one;
-            room = room.saturating_sub(bytes);
+            let fits = bytes <= remaining || at == 0 && at_least_one;
+            remaining = remaining.saturating_sub(bytes);
             fits.then_some(&*waiting.message)
         });
         (self.first, messages)
@@ -79,25 +79,25 @@ impl Outbox {
 
     /// Removes the messages up to and including sequence number `up_to`, and passes their receipts to
     /// `settle`.
-    pub(crate) fn taken(&mut self, up_to: u64, mut tell: impl FnMut(Receipt)) {
+    pub(crate) fn acknowledge(&mut self, up_to: u64, mut settle: impl FnMut(Receipt)) {
         while self.first <= up_to {
-            let Some(Waiting { message, receipt }) = self.waiting.pop_front() else { break };
+            let Some(QueuedMessage { message, receipt }) = self.waiting.pop_front() else { break };
             self.first += 1;
             self.bytes -= message.bytes();
-            receipt.into_iter().for_each(&mut tell);
+            receipt.into_iter().for_each(&mut settle);
         }
     }
 
     /// Passes all receipts to `settle`, so that publishers do not wait for an unreachable node. The messages
     /// stay queued.
-    pub(crate) fn let_go(&mut self, tell: impl FnMut(Receipt)) {
-        self.waiting.iter_mut().filter_map(|waiting| waiting.receipt.take()).for_each(tell);
+    pub(crate) fn release_receipts(&mut self, settle: impl FnMut(Receipt)) {
+        self.waiting.iter_mut().filter_map(|waiting| waiting.receipt.take()).for_each(settle);
     }
 
     /// Drops the oldest messages until the outbox is below its limit. Used while the node is unreachable.
     pub(crate) fn drop_oldest(&mut self) {
         while self.is_full() {
-            let Some(Waiting { message, .. }) = self.waiting.pop_front() else { return };
+            let Some(QueuedMessage { message, .. }) = self.waiting.pop_front() else { return };
             self.first += 1;
             self.bytes -= message.bytes();
             self.lost += u64::from(message.qos > Qos::AtMostOnce);
@@ -106,8 +106,8 @@ impl Outbox {
 
     /// Drops all messages and passes their receipts to `settle`. Used when the destination boot, and with it
     /// its subscribers, is gone.
-    pub(crate) fn clear(&mut self, tell: impl FnMut(Receipt)) {
-        self.let_go(tell);
+    pub(crate) fn clear(&mut self, settle: impl FnMut(Receipt)) {
+        self.release_receipts(settle);
         let acknowledged =
             self.waiting.iter().filter(|waiting| waiting.message.qos > Qos::AtMostOnce).count();
         // Do not reuse sequence numbers: the node may have received some of them.
@@ -128,24 +128,24 @@ mod tests {
     }
 
     #[test]
-    fn what_was_taken_is_told_once_and_the_rest_waits() {
+    fn acknowledged_messages_are_settled_once_and_others_stay_queued() {
         let mut outbox = Outbox::default();
         for number in 1..=5 {
             outbox.push(message(10), Some(Receipt(number)));
         }
         let (first, messages) = outbox.first(2 * message(10).bytes(), true);
         assert_eq!((first, messages.count()), (1, 2), "as many as fit");
-        let mut told = Vec::new();
-        outbox.taken(2, |receipt| told.push(receipt));
-        outbox.taken(2, |receipt| told.push(receipt));
-        assert_eq!(told, [Receipt(1), Receipt(2)]);
+        let mut settled = Vec::new();
+        outbox.acknowledge(2, |receipt| settled.push(receipt));
+        outbox.acknowledge(2, |receipt| settled.push(receipt));
+        assert_eq!(settled, [Receipt(1), Receipt(2)]);
         assert_eq!(outbox.first(1, true).0, 3);
-        outbox.clear(|receipt| told.push(receipt));
-        assert_eq!((told.len(), outbox.lost(), outbox.bytes()), (5, 3, 0));
+        outbox.clear(|receipt| settled.push(receipt));
+        assert_eq!((settled.len(), outbox.lost(), outbox.bytes()), (5, 3, 0));
     }
 
     #[test]
-    fn a_large_message_goes_alone_and_a_node_that_is_away_loses_the_oldest() {
+    fn large_message_is_sent_alone_and_overflow_drops_the_oldest() {
         let mut outbox = Outbox::default();
         for _ in 0..70 {
             outbox.push(message(1 << 20), None);

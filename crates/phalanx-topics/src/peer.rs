@@ -6,23 +6,23 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use phalanx_base::{Boot, planted};
 
-use crate::announcing::{Known, Piece, RouteLog};
 use crate::exchange::{Answer, Receipt};
 use crate::now::Now;
 use crate::outbox::Outbox;
+use crate::route_sync::{RouteChunk, RouteLog, SyncState};
 use crate::routes::PeerIndex;
 use crate::subscriptions::Subscriptions;
-use crate::wire::{self, RoutesTold, Sent, Telling};
+use crate::wire::{self, RouteUpdate, SyncRequest, WireMessage};
 
 /// The maximum size of a request in bytes, unless a single message is larger. A call holds one megabyte.
-const QUESTION_BYTES_MAX: usize = 960 << 10;
+const REQUEST_BYTES_MAX: usize = 960 << 10;
 
 /// The maximum number of retained-message updates queued for a peer. The peer requests dropped updates again
 /// later.
 const RETAINED_MAX: usize = 8;
 
 /// The delay before retrying after a failed request.
-const REST: Duration = Duration::from_millis(250);
+const RETRY_BACKOFF: Duration = Duration::from_millis(250);
 
 /// How often the route checksum is verified with a peer that has been sent routes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -32,40 +32,40 @@ pub(crate) struct Peer {
     pub(crate) boot: Boot,
     pub(crate) index: PeerIndex,
     /// The epoch of this node's requests to the peer. A peer that is added again gets a higher one.
-    meeting: u64,
+    epoch: u64,
     pub(crate) is_live: bool,
     /// Whether the peer supports topics. Versions before 0.1.4 do not.
-    pub(crate) is_able: bool,
+    pub(crate) is_supported: bool,
     pub(crate) outbox: Outbox,
     retained: VecDeque<Bytes>,
-    known: Known,
-    under_way: Option<UnderWay>,
+    sync_state: SyncState,
+    in_flight: Option<InFlight>,
     /// Whether the last request had no space for a queued message. If so, the next request carries only
     /// messages.
-    was_crowded: bool,
-    rests_until: Option<Instant>,
+    messages_deferred: bool,
+    retry_at: Option<Instant>,
     /// When the route checksum is next verified, or `None` if the peer has never been sent routes.
     check_at: Option<Instant>,
     /// The number of requests sent to the peer.
-    questions: u64,
-    pub(crate) heard: Heard,
+    requests_sent: u64,
+    pub(crate) received: Received,
 }
 
 /// The latest sequence numbers received from a peer, used to discard duplicates.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Heard {
+pub(crate) struct Received {
     /// The peer's latest epoch. Its sequence numbers restart with each epoch.
-    meeting: u64,
-    question: u64,
+    epoch: u64,
+    request: u64,
     /// The sequence number of the last message received from the peer.
     message: u64,
 }
 
 /// A request that is awaiting its response.
 #[derive(Debug)]
-struct UnderWay {
+struct InFlight {
     /// The peer's sync state once it has acknowledged the request.
-    then: Known,
+    next_state: SyncState,
     /// Whether the request carries a route update.
     has_routes: bool,
     /// The number of retained-message updates in the request.
@@ -73,61 +73,61 @@ struct UnderWay {
 }
 
 impl Peer {
-    pub(crate) fn new(boot: Boot, index: PeerIndex, meeting: u64) -> Self {
+    pub(crate) fn new(boot: Boot, index: PeerIndex, epoch: u64) -> Self {
         Self {
             boot,
             index,
-            meeting,
+            epoch,
             is_live: false,
-            is_able: true,
+            is_supported: true,
             outbox: Outbox::default(),
             retained: VecDeque::new(),
-            known: Known::Nothing,
-            under_way: None,
-            was_crowded: false,
-            rests_until: None,
+            sync_state: SyncState::Unsynced,
+            in_flight: None,
+            messages_deferred: false,
+            retry_at: None,
             check_at: None,
-            questions: 0,
-            heard: Heard::default(),
+            requests_sent: 0,
+            received: Received::default(),
         }
     }
 
     /// Returns whether the peer is alive and supports topics.
-    pub(crate) fn takes(&self) -> bool {
-        self.is_live && self.is_able
+    pub(crate) fn is_available(&self) -> bool {
+        self.is_live && self.is_supported
     }
 
     /// Returns whether the peer has ever sent a request. If not, it has no known subscribers.
-    pub(crate) fn has_spoken(&self) -> bool {
-        self.heard.meeting > 0
+    pub(crate) fn has_sent_request(&self) -> bool {
+        self.received.epoch > 0
     }
 
     /// Returns the position in this node's route log up to which the peer is in sync.
-    pub(crate) fn knows_until(&self) -> Option<u64> {
-        self.known.until()
+    pub(crate) fn synced_until(&self) -> Option<u64> {
+        self.sync_state.until()
     }
 
     /// Records a request's epoch and sequence number. Returns whether it is newer than all previous requests
     /// from the peer.
-    pub(crate) fn hears(&mut self, meeting: u64, question: u64) -> bool {
-        if meeting > self.heard.meeting {
-            self.heard = Heard { meeting, ..Heard::default() };
+    pub(crate) fn accept_request(&mut self, epoch: u64, request: u64) -> bool {
+        if epoch > self.received.epoch {
+            self.received = Received { epoch, ..Received::default() };
         }
-        let is_later = meeting == self.heard.meeting && question > self.heard.question;
-        self.heard.question = self.heard.question.max(if is_later { question } else { 0 });
+        let is_later = epoch == self.received.epoch && request > self.received.request;
+        self.received.request = self.received.request.max(if is_later { request } else { 0 });
         is_later
     }
 
     /// Records a message's sequence number. Returns `false` for a duplicate.
-    pub(crate) fn takes_number(&mut self, number: u64) -> bool {
-        let is_new = number > self.heard.message || planted!("repeats-unknown");
-        self.heard.message = self.heard.message.max(number);
+    pub(crate) fn accept_message(&mut self, number: u64) -> bool {
+        let is_new = number > self.received.message || planted!("repeats-unknown");
+        self.received.message = self.received.message.max(number);
         is_new
     }
 
     /// Returns the sequence number of the last message received from the peer.
-    pub(crate) fn taken(&self) -> u64 {
-        self.heard.message
+    pub(crate) fn last_received(&self) -> u64 {
+        self.received.message
     }
 
     /// Queues a retained-message update for the peer, or drops it if the queue is full. The replication
@@ -140,9 +140,9 @@ impl Peer {
 
     /// Returns whether there is something to send to the peer and a request can be sent now.
     fn is_due(&self, now: Now, log: &RouteLog) -> bool {
-        self.takes()
-            && self.under_way.is_none()
-            && self.rests_until.is_none()
+        self.is_available()
+            && self.in_flight.is_none()
+            && self.retry_at.is_none()
             && (!self.outbox.is_empty()
                 || !self.retained.is_empty()
                 || self.lacks_routes(log)
@@ -152,12 +152,12 @@ impl Peer {
     /// Returns whether the peer needs a route update. A node that has never had a route announces that only
     /// to peers that have contacted it, because they forward every message until they know.
     fn lacks_routes(&self, log: &RouteLog) -> bool {
-        let has_use = log.end() > 0 || self.check_at.is_some() || self.heard.meeting > 0;
-        has_use && self.known.until() != Some(log.end())
+        let is_needed = log.end() > 0 || self.check_at.is_some() || self.received.epoch > 0;
+        is_needed && self.sync_state.until() != Some(log.end())
     }
 
     /// Encodes the next request to the peer, if one is due.
-    pub(crate) fn next(
+    pub(crate) fn next_request(
         &mut self,
         now: Now,
         me: &Boot,
@@ -165,34 +165,37 @@ impl Peer {
         subscriptions: &Subscriptions,
     ) -> Option<Bytes> {
         // Clear an expired backoff, or `poll_timeout` would keep returning a time in the past.
-        self.rests_until = self.rests_until.filter(|until| *until > now.at);
+        self.retry_at = self.retry_at.filter(|until| *until > now.at);
         if !self.is_due(now, log) {
             return None;
         }
-        let has_to_hear = self.lacks_routes(log) || self.check_at.is_some_and(|at| at <= now.at);
-        let piece = (has_to_hear && !self.was_crowded).then(|| self.known.next(log, subscriptions));
-        let then = piece.as_ref().map_or_else(|| self.known.clone(), |piece| piece.then.clone());
-        let routes = piece.map(|piece| told(&piece, log, subscriptions));
-        let mut room = QUESTION_BYTES_MAX;
-        room -= routes.as_ref().map_or(0, |routes| routes.added.len() + routes.removed.len());
+        let needs_routes = self.lacks_routes(log) || self.check_at.is_some_and(|at| at <= now.at);
+        let chunk =
+            (needs_routes && !self.messages_deferred).then(|| self.sync_state.next(log, subscriptions));
+        let next_state =
+            chunk.as_ref().map_or_else(|| self.sync_state.clone(), |chunk| chunk.next_state.clone());
+        let routes = chunk.map(|chunk| route_update(&chunk, log, subscriptions));
+        let mut remaining = REQUEST_BYTES_MAX;
+        remaining -= routes.as_ref().map_or(0, |routes| routes.added.len() + routes.removed.len());
         let retained = self.retained.iter().map_while(|message| {
-            room = room.checked_sub(message.len())?;
+            remaining = remaining.checked_sub(message.len())?;
             Some(message.as_ref())
         });
-        let retained: Vec<&[u8]> = if self.was_crowded { Vec::new() } else { retained.collect() };
+        let retained: Vec<&[u8]> = if self.messages_deferred { Vec::new() } else { retained.collect() };
         // The first message is sent whatever its size, unless the request also carries routes or retained
         // updates.
-        let is_shared = room < QUESTION_BYTES_MAX;
-        let (first, messages) = self.outbox.first(room, !is_shared);
-        let messages: Vec<Sent<'_>> = messages.map(|message| Sent::new(now, message)).collect();
-        self.was_crowded = messages.is_empty() && !self.outbox.is_empty();
-        self.under_way = Some(UnderWay { then, has_routes: routes.is_some(), retained: retained.len() });
-        self.questions += 1;
-        Some(wire::encode(&Telling {
+        let has_other_content = remaining < REQUEST_BYTES_MAX;
+        let (first, messages) = self.outbox.first(remaining, !has_other_content);
+        let messages: Vec<WireMessage<'_>> = messages.map(|message| WireMessage::new(now, message)).collect();
+        self.messages_deferred = messages.is_empty() && !self.outbox.is_empty();
+        self.in_flight =
+            Some(InFlight { next_state, has_routes: routes.is_some(), retained: retained.len() });
+        self.requests_sent += 1;
+        Some(wire::encode(&SyncRequest {
             from: me.clone(),
             to: self.boot.generation,
-            meeting: self.meeting,
-            question: self.questions,
+            epoch: self.epoch,
+            request: self.requests_sent,
             routes,
             retained,
             first,
@@ -202,46 +205,48 @@ impl Peer {
 
     /// Handles the outcome of the in-flight request, and passes the receipts of acknowledged messages to
     /// `settle`.
-    pub(crate) fn handle_answer(&mut self, now: Now, answer: &Answer, tell: impl FnMut(Receipt)) {
-        let Some(UnderWay { then, has_routes, retained }) = self.under_way.take() else { return };
-        let heard = match answer {
+    pub(crate) fn handle_answer(&mut self, now: Now, answer: &Answer, settle: impl FnMut(Receipt)) {
+        let Some(InFlight { next_state, has_routes, retained }) = self.in_flight.take() else { return };
+        let response = match answer {
             Answer::NotSupported => {
-                self.is_able = false;
-                return self.outbox.clear(tell);
+                self.is_supported = false;
+                return self.outbox.clear(settle);
             }
-            Answer::Reply(bytes) => wire::decode::<wire::Heard>(bytes),
+            Answer::Reply(bytes) => wire::decode::<wire::SyncResponse>(bytes),
             Answer::Failed => None,
         };
         // A different boot of the node has processed nothing. A membership update will report it soon.
-        let Some(heard) = heard.filter(|heard| heard.is_known && heard.boot == self.boot.generation) else {
-            self.rests_until = Some(now.at + REST);
+        let Some(response) =
+            response.filter(|response| response.is_known && response.boot == self.boot.generation)
+        else {
+            self.retry_at = Some(now.at + RETRY_BACKOFF);
             return;
         };
-        self.rests_until = None;
+        self.retry_at = None;
         self.retained.drain(..retained);
-        self.known = if heard.are_routes_right { then } else { Known::Nothing };
+        self.sync_state = if response.routes_match { next_state } else { SyncState::Unsynced };
         if has_routes {
             self.check_at = Some(now.at + CHECK_INTERVAL);
         }
-        self.outbox.taken(heard.taken, tell);
+        self.outbox.acknowledge(response.acked, settle);
     }
 
     /// Returns when the next retry or route check is due.
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
-        if !self.takes() || self.under_way.is_some() {
+        if !self.is_available() || self.in_flight.is_some() {
             return None;
         }
-        self.rests_until.or(self.check_at)
+        self.retry_at.or(self.check_at)
     }
 }
 
-fn told(piece: &Piece, log: &RouteLog, subscriptions: &Subscriptions) -> RoutesTold {
-    RoutesTold {
-        begins: piece.begins,
-        is_part: piece.is_part || piece.then.until() != Some(log.end()),
-        added: wire::pack(&piece.changes.added),
-        removed: wire::pack(&piece.changes.removed),
+fn route_update(chunk: &RouteChunk, log: &RouteLog, subscriptions: &Subscriptions) -> RouteUpdate {
+    RouteUpdate {
+        is_reset: chunk.is_reset,
+        is_partial: chunk.is_partial || chunk.next_state.until() != Some(log.end()),
+        added: wire::pack(&chunk.changes.added),
+        removed: wire::pack(&chunk.changes.removed),
         shapes: subscriptions.shapes(),
-        sum: subscriptions.sum(),
+        checksum: subscriptions.checksum(),
     }
 }

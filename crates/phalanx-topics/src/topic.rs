@@ -121,14 +121,14 @@ impl Serialize for TopicName {
 
 impl<'de> Deserialize<'de> for TopicName {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_str(Checked(Self::new))
+        deserializer.deserialize_str(ParseVisitor(Self::new))
     }
 }
 
 /// A serde visitor that parses a borrowed or owned string into a topic name or filter.
-pub(crate) struct Checked<T>(pub(crate) fn(&str) -> Result<T, TopicError>);
+pub(crate) struct ParseVisitor<T>(pub(crate) fn(&str) -> Result<T, TopicError>);
 
-impl<T> serde::de::Visitor<'_> for Checked<T> {
+impl<T> serde::de::Visitor<'_> for ParseVisitor<T> {
     type Value = T;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_topic_is_one_place_within_its_bounds() {
+    fn topic_name_is_validated() {
         for text in ["a", "/", "a//b", "plant/7/heat", "ä b/c", "$SYS/x"] {
             assert_eq!(TopicName::new(text).unwrap().as_str(), text);
         }
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn formats_that_lend_no_text_are_read_too() {
+    fn owned_strings_can_be_deserialized() {
         use serde::de::IntoDeserializer;
         use serde::de::value::{Error, StringDeserializer};
         let text = |text: &str| -> StringDeserializer<Error> { text.to_owned().into_deserializer() };

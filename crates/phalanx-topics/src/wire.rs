@@ -11,11 +11,11 @@ use serde::{Deserialize, Serialize};
 use crate::fingerprint::{Fingerprint, Shape};
 use crate::message::{Message, Properties, Qos};
 use crate::now::Now;
-use crate::subscriptions::Sum;
+use crate::subscriptions::RouteChecksum;
 use crate::topic::TopicName;
 
 /// The format version that this release writes and reads.
-const FORM: u8 = 1;
+const FORMAT_VERSION: u8 = 1;
 
 /// The size from which a payload shares the buffer of the request that carried it. Smaller payloads are
 /// copied so that they do not keep the entire request in memory.
@@ -23,19 +23,19 @@ const SHARED_BYTES_MIN: usize = 256 << 10;
 
 /// A request to a peer, with the pending route changes, retained-message updates and messages.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Telling<'a> {
+pub(crate) struct SyncRequest<'a> {
     /// The boot of the sending node.
     pub(crate) from: Boot,
     /// The generation of the receiving node that the request is meant for.
     pub(crate) to: Generation,
     /// The epoch that the sender assigned when it added the receiver as a peer. Sequence numbers restart with
     /// each epoch.
-    pub(crate) meeting: u64,
+    pub(crate) epoch: u64,
     /// The request's sequence number within the epoch. The receiver ignores a request that arrives after a
     /// newer one.
-    pub(crate) question: u64,
+    pub(crate) request: u64,
     /// Changes to the sender's routes, if any.
-    pub(crate) routes: Option<RoutesTold>,
+    pub(crate) routes: Option<RouteUpdate>,
     /// Encoded replication messages for the table of retained messages.
     #[serde(borrow)]
     pub(crate) retained: Vec<&'a [u8]>,
@@ -43,16 +43,16 @@ pub(crate) struct Telling<'a> {
     pub(crate) first: u64,
     /// Published messages for the receiver's subscribers.
     #[serde(borrow)]
-    pub(crate) messages: Vec<Sent<'a>>,
+    pub(crate) messages: Vec<WireMessage<'a>>,
 }
 
 /// An update to the receiver's copy of the sender's routes.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct RoutesTold {
+pub(crate) struct RouteUpdate {
     /// Whether the receiver must first discard all routes from the sender.
-    pub(crate) begins: bool,
+    pub(crate) is_reset: bool,
     /// Whether more updates must follow before the receiver's copy is complete.
-    pub(crate) is_part: bool,
+    pub(crate) is_partial: bool,
     /// The fingerprints of the added routes, eight bytes each.
     pub(crate) added: Bytes,
     /// The fingerprints of the removed routes, eight bytes each.
@@ -60,12 +60,12 @@ pub(crate) struct RoutesTold {
     /// The shapes of all of the sender's routes.
     pub(crate) shapes: Vec<Shape>,
     /// The checksum of all of the sender's routes. Not compared if `is_partial` is set.
-    pub(crate) sum: Sum,
+    pub(crate) checksum: RouteChecksum,
 }
 
 /// A published message as it is serialized between nodes.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Sent<'a> {
+pub(crate) struct WireMessage<'a> {
     topic: &'a str,
     payload: &'a [u8],
     qos: Qos,
@@ -77,18 +77,18 @@ pub(crate) struct Sent<'a> {
 
 /// The response to a [`SyncRequest`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Heard {
+pub(crate) struct SyncResponse {
     /// The generation of the responding node. It ignores requests meant for another generation.
     pub(crate) boot: Generation,
     /// Whether the responder recognized the sender and accepted the request. If not, it processed nothing.
     pub(crate) is_known: bool,
     /// `false` if the responder's copy of the routes did not match the checksum in the request.
-    pub(crate) are_routes_right: bool,
+    pub(crate) routes_match: bool,
     /// The sequence number of the last message that the responder has delivered to its subscribers.
-    pub(crate) taken: u64,
+    pub(crate) acked: u64,
 }
 
-impl<'a> Sent<'a> {
+impl<'a> WireMessage<'a> {
     pub(crate) fn new(now: Now, message: &'a Message) -> Self {
         let left = message.expires_at.map(|at| at.saturating_duration_since(now.at));
         Self {
@@ -127,14 +127,14 @@ impl Message {
     /// Serializes the message for another control node. The expiry is encoded as the time remaining at `now`.
     #[must_use]
     pub fn to_bytes(&self, now: Now) -> Bytes {
-        encode(&Sent::new(now, self))
+        encode(&WireMessage::new(now, self))
     }
 
     /// Deserializes the output of [`to_bytes`](Self::to_bytes). Returns `None` if it is malformed or in a
     /// newer format.
     #[must_use]
     pub fn from_bytes(now: Now, bytes: &Bytes) -> Option<Self> {
-        decode::<Sent<'_>>(bytes)?.message(now, bytes)
+        decode::<WireMessage<'_>>(bytes)?.message(now, bytes)
     }
 }
 
@@ -149,14 +149,14 @@ pub(crate) fn unpack(bytes: &[u8]) -> Vec<Fingerprint> {
 }
 
 pub(crate) fn encode(message: &impl Serialize) -> Bytes {
-    let bytes = postcard::to_extend(message, vec![FORM]);
+    let bytes = postcard::to_extend(message, vec![FORMAT_VERSION]);
     bytes.expect("integers, bytes and strings always serialize").into()
 }
 
 /// Decodes the output of [`encode`]. Returns `None` if it is malformed or in a newer format.
 pub(crate) fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Option<T> {
     match bytes.split_first()? {
-        (&FORM, body) => postcard::from_bytes(body).ok(),
+        (&FORMAT_VERSION, body) => postcard::from_bytes(body).ok(),
         _ => None,
     }
 }
@@ -169,29 +169,29 @@ mod tests {
 
     /// A released format never changes. These are the bytes of version 0.1.4.
     #[test]
-    fn the_bytes_are_those_that_were_released() {
+    fn encoding_matches_the_released_format() {
         let now = crate::samples::now();
         let mut message = Message::new(TopicName::new("a/b").unwrap(), "hi");
         message.qos = Qos::AtLeastOnce;
         message.expires_at = Some(now.at + Duration::from_millis(5));
-        let telling = Telling {
+        let request = SyncRequest {
             from: Boot { node: NodeId::new("c").unwrap(), generation: Generation::from_u64(7) },
             to: Generation::from_u64(8),
-            meeting: 2,
-            question: 5,
-            routes: Some(RoutesTold {
-                begins: true,
-                is_part: false,
+            epoch: 2,
+            request: 5,
+            routes: Some(RouteUpdate {
+                is_reset: true,
+                is_partial: false,
                 added: pack(&[Fingerprint(1)]),
                 removed: Bytes::new(),
                 shapes: Vec::new(),
-                sum: Sum { count: 1, xor: 1 },
+                checksum: RouteChecksum { count: 1, xor: 1 },
             }),
             retained: vec![&[9]],
             first: 3,
-            messages: vec![Sent::new(now, &message)],
+            messages: vec![WireMessage::new(now, &message)],
         };
-        let bytes = encode(&telling);
+        let bytes = encode(&request);
         let expected = [
             &[1, 1, b'c', 7, 8, 2, 5, 1, 1, 0, 8, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 1, 1, 1, 9, 3, 1, 3][..],
             b"a/b",
@@ -200,18 +200,19 @@ mod tests {
             &[1, 0, 1, 5, 0],
         ];
         assert_eq!(bytes, expected.concat());
-        let read: Telling<'_> = decode(&bytes).unwrap();
+        let read: SyncRequest<'_> = decode(&bytes).unwrap();
         assert_eq!(unpack(&read.routes.unwrap().added), [Fingerprint(1)]);
         let [sent] = read.messages.try_into().unwrap();
         assert_eq!(sent.message(now, &bytes), Some(message));
-        let heard = Heard { boot: Generation::from_u64(8), is_known: true, are_routes_right: true, taken: 3 };
-        assert_eq!(encode(&heard), [1, 8, 1, 1, 3].as_slice());
+        let response =
+            SyncResponse { boot: Generation::from_u64(8), is_known: true, routes_match: true, acked: 3 };
+        assert_eq!(encode(&response), [1, 8, 1, 1, 3].as_slice());
     }
 
     #[test]
-    fn a_later_form_and_nonsense_are_no_message() {
-        assert_eq!(decode::<Heard>(&[2, 8, 1, 1, 3]), None);
-        assert_eq!(decode::<Heard>(&[1, 8]), None);
-        assert_eq!(decode::<Heard>(&[]), None);
+    fn newer_format_and_malformed_bytes_are_rejected() {
+        assert_eq!(decode::<SyncResponse>(&[2, 8, 1, 1, 3]), None);
+        assert_eq!(decode::<SyncResponse>(&[1, 8]), None);
+        assert_eq!(decode::<SyncResponse>(&[]), None);
     }
 }

@@ -18,7 +18,7 @@ use phalanx_topics::{
 use proptest::prelude::*;
 
 /// The subscriber that the tests use on each node.
-const ANNA: SubscriberId = SubscriberId(2);
+const SUBSCRIBER: SubscriberId = SubscriberId(2);
 
 struct Node {
     boot: Boot,
@@ -31,9 +31,9 @@ struct Cluster {
     now: Now,
     nodes: Vec<Node>,
     /// For each node, whether it is partitioned from all others.
-    is_cut: Vec<bool>,
+    is_partitioned: Vec<bool>,
     /// For each node, whether the others have removed it from their membership.
-    is_given_up: Vec<bool>,
+    is_evicted: Vec<bool>,
 }
 
 fn boot(at: usize, generation: u64) -> Boot {
@@ -65,8 +65,8 @@ impl Cluster {
         };
         let nodes: Vec<Node> = (0..nodes).map(node).collect();
         let no_node = vec![false; nodes.len()];
-        let mut cluster = Self { now, is_cut: no_node.clone(), is_given_up: no_node, nodes };
-        cluster.tell_who_lives();
+        let mut cluster = Self { now, is_partitioned: no_node.clone(), is_evicted: no_node, nodes };
+        cluster.report_membership();
         cluster.settle();
         cluster
     }
@@ -75,25 +75,28 @@ impl Cluster {
         let boot = boot(at, self.nodes[at].boot.generation.as_u64() + 1);
         self.nodes[at].exchange = Exchange::new(self.now, boot.clone(), [7; 16], at as u64);
         self.nodes[at].boot = boot;
-        self.tell_who_lives();
+        self.report_membership();
     }
 
     /// Reports the membership to each node. A partitioned node sees only itself as alive, but evicts no other
     /// node.
-    fn tell_who_lives(&mut self) {
+    fn report_membership(&mut self) {
         let boots: Vec<Boot> = self.nodes.iter().map(|node| node.boot.clone()).collect();
         for at in 0..self.nodes.len() {
-            let lives = |other: usize| other == at || !self.is_cut[at] && !self.is_cut[other];
-            let counts = |other: &usize| lives(*other) || self.is_cut[at] || !self.is_given_up[*other];
+            let is_live =
+                |other: usize| other == at || !self.is_partitioned[at] && !self.is_partitioned[other];
+            let is_known =
+                |other: &usize| is_live(*other) || self.is_partitioned[at] || !self.is_evicted[*other];
             let known: Vec<Boot> =
-                (0..boots.len()).filter(counts).map(|other| boots[other].clone()).collect();
-            let live = (0..boots.len()).filter(|other| lives(*other)).map(|other| boots[other].node.clone());
+                (0..boots.len()).filter(is_known).map(|other| boots[other].clone()).collect();
+            let live =
+                (0..boots.len()).filter(|other| is_live(*other)).map(|other| boots[other].node.clone());
             let live: Vec<NodeId> = live.collect();
             self.nodes[at].exchange.handle_peers(self.now, &known, &live);
         }
     }
 
-    fn pass(&mut self, time: Duration) {
+    fn advance_time(&mut self, time: Duration) {
         self.now.at += time;
         self.now.unix_ms += u64::try_from(time.as_millis()).unwrap();
         for node in &mut self.nodes {
@@ -103,36 +106,36 @@ impl Cluster {
 
     /// Delivers at most one request from each node, and returns whether there was any. `loses` decides for
     /// each whether the request or its response is lost.
-    fn carry(&mut self, mut loses: impl FnMut() -> (bool, bool)) -> bool {
-        let mut has_carried = false;
+    fn step(&mut self, mut loses: impl FnMut() -> (bool, bool)) -> bool {
+        let mut has_sent = false;
         for at in 0..self.nodes.len() {
             let Some(Question { to, body }) = self.nodes[at].exchange.poll_question(self.now) else {
                 continue;
             };
-            has_carried = true;
+            has_sent = true;
             let other = self.nodes.iter().position(|node| node.boot.node == to).unwrap();
-            let (question, answer) = loses();
-            let is_cut = self.is_cut[at] || self.is_cut[other];
+            let (loses_request, answer) = loses();
+            let is_cut = self.is_partitioned[at] || self.is_partitioned[other];
             let node = &mut self.nodes[other];
-            let heard = (!question && !is_cut).then(|| {
+            let response = (!loses_request && !is_cut).then(|| {
                 node.exchange
                     .handle_question(self.now, &body, &mut node.deliveries)
                     .expect("the request is valid")
             });
-            let answer = heard.filter(|_| !answer).map_or(Answer::Failed, Answer::Reply);
+            let answer = response.filter(|_| !answer).map_or(Answer::Failed, Answer::Reply);
             self.nodes[at].exchange.handle_answer(self.now, &to, &answer);
         }
         for node in &mut self.nodes {
             node.settled.extend(std::iter::from_fn(|| node.exchange.poll_settled()));
         }
-        has_carried
+        has_sent
     }
 
     /// Advances time by three seconds while delivering all requests.
     fn settle(&mut self) {
         for _ in 0..60 {
-            self.pass(Duration::from_millis(50));
-            while self.carry(|| (false, false)) {}
+            self.advance_time(Duration::from_millis(50));
+            while self.step(|| (false, false)) {}
         }
     }
 
@@ -142,8 +145,8 @@ impl Cluster {
     }
 
     fn subscribe(&mut self, at: usize, text: &str) -> Option<Receipt> {
-        let how = Subscription { qos: Qos::ExactlyOnce, ..Subscription::default() };
-        self.nodes[at].exchange.subscribe(self.now, ANNA, &filter(text), how).waiting
+        let options = Subscription { qos: Qos::ExactlyOnce, ..Subscription::default() };
+        self.nodes[at].exchange.subscribe(self.now, SUBSCRIBER, &filter(text), options).waiting
     }
 
     fn payloads(&mut self, at: usize) -> Vec<String> {
@@ -153,16 +156,16 @@ impl Cluster {
 }
 
 #[test]
-fn a_message_goes_to_the_nodes_that_want_it_and_is_settled_when_they_have_it() {
+fn message_is_forwarded_to_subscribed_nodes_and_settled_on_acknowledgement() {
     let mut cluster = Cluster::new(3);
     let known = cluster.subscribe(1, "plant/+/heat").expect("the route must propagate to the peers");
-    while cluster.carry(|| (false, false)) {}
+    while cluster.step(|| (false, false)) {}
     assert_eq!(cluster.nodes[1].settled, [known], "the receipt settles without a timeout");
     assert_eq!(cluster.publish(0, message("plant/7/cold", "no")), None, "no node has a matching route");
     let receipt =
         cluster.publish(0, message("plant/7/heat", "21")).expect("another node has a matching route");
     assert!(cluster.nodes[0].settled.is_empty());
-    while cluster.carry(|| (false, false)) {}
+    while cluster.step(|| (false, false)) {}
     assert_eq!(cluster.nodes[0].settled, [receipt]);
     assert_eq!((cluster.payloads(1), cluster.payloads(2)), (vec!["21".to_owned()], Vec::new()));
     assert_eq!(cluster.nodes[0].exchange.status().forwarded, 1);
@@ -170,7 +173,7 @@ fn a_message_goes_to_the_nodes_that_want_it_and_is_settled_when_they_have_it() {
 
 /// An acknowledged message must not be lost because two nodes have only just connected.
 #[test]
-fn a_node_gets_everything_until_it_is_known_what_it_wants() {
+fn peer_is_sent_every_message_until_its_routes_are_known() {
     let mut cluster = Cluster::new(3);
     cluster.subscribe(1, "a");
     cluster.settle();
@@ -182,7 +185,7 @@ fn a_node_gets_everything_until_it_is_known_what_it_wants() {
 }
 
 #[test]
-fn what_is_too_large_with_its_properties_is_refused() {
+fn properties_count_towards_the_message_size_limit() {
     let mut cluster = Cluster::new(1);
     let mut large = message("a", "");
     large.properties =
@@ -193,7 +196,7 @@ fn what_is_too_large_with_its_properties_is_refused() {
 }
 
 #[test]
-fn a_node_that_restarts_has_no_subscribers_and_learns_those_of_others() {
+fn restarted_node_loses_its_subscribers_and_learns_the_routes_of_peers() {
     let mut cluster = Cluster::new(3);
     cluster.subscribe(1, "a/#");
     cluster.subscribe(2, "a/#");
@@ -209,55 +212,55 @@ fn a_node_that_restarts_has_no_subscribers_and_learns_those_of_others() {
 }
 
 #[test]
-fn nobody_waits_for_a_node_that_is_away_and_it_gets_what_came_meanwhile() {
+fn unreachable_node_does_not_block_publishers_and_catches_up_later() {
     let mut cluster = Cluster::new(2);
     cluster.subscribe(1, "a");
     cluster.settle();
     let waits = cluster.publish(0, message("a", "1")).unwrap();
-    cluster.is_cut[1] = true;
-    cluster.carry(|| (false, false));
+    cluster.is_partitioned[1] = true;
+    cluster.step(|| (false, false));
     assert!(cluster.nodes[0].settled.is_empty(), "the peer is still considered alive");
-    cluster.tell_who_lives();
-    cluster.carry(|| (false, false));
+    cluster.report_membership();
+    cluster.step(|| (false, false));
     assert_eq!(cluster.nodes[0].settled, [waits]);
     assert_eq!(cluster.publish(0, message("a", "2")), None);
-    cluster.is_cut[1] = false;
-    cluster.tell_who_lives();
+    cluster.is_partitioned[1] = false;
+    cluster.report_membership();
     cluster.settle();
     assert_eq!(cluster.payloads(1), ["1", "2"]);
 }
 
 #[test]
-fn a_node_that_was_given_up_and_comes_back_does_not_say_anything_twice() {
+fn evicted_node_that_returns_causes_no_duplicates() {
     let mut cluster = Cluster::new(2);
     cluster.subscribe(1, "a");
     cluster.settle();
     cluster.publish(0, message("a", "1"));
-    cluster.carry(|| (false, true));
-    cluster.is_cut[0] = true;
-    cluster.is_given_up[0] = true;
-    cluster.tell_who_lives();
+    cluster.step(|| (false, true));
+    cluster.is_partitioned[0] = true;
+    cluster.is_evicted[0] = true;
+    cluster.report_membership();
     cluster.settle();
     cluster.publish(0, message("a", "2"));
-    cluster.is_cut[0] = false;
-    cluster.tell_who_lives();
+    cluster.is_partitioned[0] = false;
+    cluster.report_membership();
     cluster.settle();
     assert_eq!(cluster.payloads(1), ["1", "2"], "the resent first message is discarded as a duplicate");
 }
 
 #[test]
-fn a_node_of_an_earlier_version_is_left_alone() {
+fn node_without_topic_support_gets_no_further_requests() {
     let mut cluster = Cluster::new(2);
     let known = cluster.subscribe(0, "a").unwrap();
-    let question = cluster.nodes[0].exchange.poll_question(cluster.now).unwrap();
-    cluster.nodes[0].exchange.handle_answer(cluster.now, &question.to, &Answer::NotSupported);
+    let request = cluster.nodes[0].exchange.poll_question(cluster.now).unwrap();
+    cluster.nodes[0].exchange.handle_answer(cluster.now, &request.to, &Answer::NotSupported);
     assert_eq!(cluster.nodes[0].exchange.poll_settled(), Some(known));
-    cluster.pass(Duration::from_secs(60));
+    cluster.advance_time(Duration::from_secs(60));
     assert_eq!(cluster.nodes[0].exchange.poll_question(cluster.now), None);
 }
 
 #[test]
-fn retained_messages_are_known_everywhere() {
+fn retained_messages_are_replicated_to_all_nodes() {
     let mut cluster = Cluster::new(3);
     let mut last = message("plant/7/heat", "21");
     last.retain = true;
@@ -274,10 +277,10 @@ enum Step {
     Subscribe(usize, usize),
     Unsubscribe(usize, usize),
     Publish(usize, usize),
-    Carry(Vec<(bool, bool)>),
-    Pass(u64),
-    Cut(usize, bool),
-    GiveUp(usize),
+    Deliver(Vec<(bool, bool)>),
+    Advance(u64),
+    Partition(usize, bool),
+    Evict(usize),
 }
 
 const FILTERS: [&str; 6] = ["a", "a/b", "a/+", "+/b", "a/#", "#"];
@@ -288,10 +291,10 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         3 => (0..3usize, 0..FILTERS.len()).prop_map(|(at, filter)| Step::Subscribe(at, filter)),
         2 => (0..3usize, 0..FILTERS.len()).prop_map(|(at, filter)| Step::Unsubscribe(at, filter)),
         6 => (0..3usize, 0..TOPICS.len()).prop_map(|(at, topic)| Step::Publish(at, topic)),
-        6 => prop::collection::vec(any::<(bool, bool)>(), 3).prop_map(Step::Carry),
-        2 => (1..3_000u64).prop_map(Step::Pass),
-        1 => (0..3usize, any::<bool>()).prop_map(|(at, is_cut)| Step::Cut(at, is_cut)),
-        1 => (0..3usize).prop_map(Step::GiveUp),
+        6 => prop::collection::vec(any::<(bool, bool)>(), 3).prop_map(Step::Deliver),
+        2 => (1..3_000u64).prop_map(Step::Advance),
+        1 => (0..3usize, any::<bool>()).prop_map(|(at, is_cut)| Step::Partition(at, is_cut)),
+        1 => (0..3usize).prop_map(Step::Evict),
     ];
     prop::collection::vec(step, 1..60)
 }
@@ -302,37 +305,37 @@ proptest! {
     /// Loses requests and responses, and partitions nodes temporarily. No message may be delivered twice,
     /// each publisher's messages must stay in order, and all nodes must end up with the same routes.
     #[test]
-    fn nothing_comes_twice_or_out_of_order_and_routes_agree_in_the_end(steps in steps()) {
+    fn messages_are_never_duplicated_or_reordered_and_routes_converge(steps in steps()) {
         let mut cluster = Cluster::new(3);
         let mut number = 0;
         for step in steps {
             match step {
                 Step::Subscribe(at, filter) => drop(cluster.subscribe(at, FILTERS[filter])),
                 Step::Unsubscribe(at, text) => {
-                    cluster.nodes[at].exchange.unsubscribe(ANNA, &filter(FILTERS[text]));
+                    cluster.nodes[at].exchange.unsubscribe(SUBSCRIBER, &filter(FILTERS[text]));
                 }
                 Step::Publish(at, topic) => {
                     number += 1;
                     cluster.publish(at, message(TOPICS[topic], &format!("{at} {number}")));
                 }
-                Step::Carry(losses) => {
+                Step::Deliver(losses) => {
                     let mut losses = losses.into_iter();
-                    cluster.carry(|| losses.next().unwrap_or_default());
+                    cluster.step(|| losses.next().unwrap_or_default());
                 }
-                Step::Pass(ms) => cluster.pass(Duration::from_millis(ms)),
-                Step::Cut(at, is_cut) => {
-                    cluster.is_cut[at] = is_cut;
-                    cluster.is_given_up[at] = false;
-                    cluster.tell_who_lives();
+                Step::Advance(ms) => cluster.advance_time(Duration::from_millis(ms)),
+                Step::Partition(at, is_cut) => {
+                    cluster.is_partitioned[at] = is_cut;
+                    cluster.is_evicted[at] = false;
+                    cluster.report_membership();
                 }
-                Step::GiveUp(at) => {
-                    cluster.is_given_up[at] = cluster.is_cut[at];
-                    cluster.tell_who_lives();
+                Step::Evict(at) => {
+                    cluster.is_evicted[at] = cluster.is_partitioned[at];
+                    cluster.report_membership();
                 }
             }
         }
-        cluster.is_cut = vec![false; 3];
-        cluster.tell_who_lives();
+        cluster.is_partitioned = vec![false; 3];
+        cluster.report_membership();
         cluster.settle();
         for at in 0..3 {
             let mut last = BTreeMap::new();
@@ -349,7 +352,7 @@ proptest! {
             }
             cluster.settle();
             for at in 0..3 {
-                let wants = cluster.nodes[at].exchange.subscriptions(ANNA).any(|(filter, _)| filter.matches(&topic(text)));
+                let wants = cluster.nodes[at].exchange.subscriptions(SUBSCRIBER).any(|(filter, _)| filter.matches(&topic(text)));
                 prop_assert_eq!(cluster.payloads(at).len(), if wants { 3 } else { 0 }, "{} at {}", text, at);
             }
         }
@@ -358,18 +361,18 @@ proptest! {
 
 /// The I/O driver calls again at the timeout. A timeout that stays in the past would make it spin.
 #[test]
-fn there_is_no_time_to_wait_for_that_has_passed() {
+fn timeout_is_never_in_the_past() {
     let mut cluster = Cluster::new(2);
     cluster.subscribe(1, "a");
     cluster.settle();
     cluster.publish(0, message("a", "1"));
     // The lost request starts a retry backoff, and the peer is unreachable by the time that it ends.
-    cluster.carry(|| (true, false));
-    cluster.is_cut[1] = true;
-    cluster.tell_who_lives();
+    cluster.step(|| (true, false));
+    cluster.is_partitioned[1] = true;
+    cluster.report_membership();
     for _ in 0..40 {
-        cluster.pass(Duration::from_millis(100));
-        cluster.carry(|| (false, false));
+        cluster.advance_time(Duration::from_millis(100));
+        cluster.step(|| (false, false));
         for node in &cluster.nodes {
             assert!(node.exchange.poll_timeout().is_none_or(|at| at > cluster.now.at));
         }

@@ -72,33 +72,33 @@ fn compare(count: usize, seed: u64) {
     let mut oracle = Command::new("/usr/bin/python3");
     let oracle = oracle.args(["-c", ORACLE]).env("PYTHONIOENCODING", "utf-8");
     let mut oracle = oracle.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-    let (questions, answers) = (oracle.stdin.take().unwrap(), oracle.stdout.take().unwrap());
-    let asking = std::thread::spawn(move || {
-        let (mut random, mut questions) = (Random(seed), BufWriter::new(questions));
+    let (input, output) = (oracle.stdin.take().unwrap(), oracle.stdout.take().unwrap());
+    let writer = std::thread::spawn(move || {
+        let (mut random, mut input) = (Random(seed), BufWriter::new(input));
         for (filter, topic) in (0..count).map(|_| random.pair()) {
-            writeln!(questions, "{filter}\t{topic}").unwrap();
+            writeln!(input, "{filter}\t{topic}").unwrap();
         }
     });
     let (mut random, mut matched, mut compared) = (Random(seed), 0, 0);
-    for answer in BufReader::new(answers).lines() {
+    for answer in BufReader::new(output).lines() {
         let (filter, topic) = random.pair();
         let matches = filter.matches(&topic);
         assert_eq!(answer.unwrap(), if matches { "1" } else { "0" }, "{filter:?} {topic:?}");
         (matched, compared) = (matched + usize::from(matches), compared + 1);
     }
-    asking.join().unwrap();
+    writer.join().unwrap();
     assert!(oracle.wait().unwrap().success());
     assert_eq!(compared, count);
     assert!((count / 5..count * 4 / 5).contains(&matched), "{matched} of {count} match");
 }
 
 #[test]
-fn filters_match_as_those_of_paho_do() {
+fn filter_matching_agrees_with_paho() {
     compare(20_000, 1);
 }
 
 #[test]
 #[ignore = "compares a million pairs, which takes half a minute"]
-fn a_million_filters_match_as_those_of_paho_do() {
+fn filter_matching_agrees_with_paho_on_a_million_pairs() {
     compare(1_000_000, 2);
 }

@@ -33,7 +33,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     let control = bind("control-1", Role::Control, Credential::from(&secret))?;
     let worker = bind("camera-7", Role::Worker, secret.worker_credential().into())?;
-    let stranger = bind("outsider", Role::Worker, Secret::generate(&*entropy).into())?;
+    let outsider = bind("outsider", Role::Worker, Secret::generate(&*entropy).into())?;
     println!("listening {} on {}", control.local_node().boot, control.local_addr());
 
     let accepting = control.clone();
@@ -60,12 +60,12 @@ async fn main() -> Result<(), Box<dyn Error>> {
     }
     link.close(CloseReason::Shutdown);
 
-    match stranger.dial(control.local_addr()).await {
+    match outsider.dial(control.local_addr()).await {
         Ok(link) => return Err(format!("a node with the wrong secret was admitted: {link:?}").into()),
         Err(error) => println!("outsider  refused: {error}"),
     }
 
-    for endpoint in [&control, &worker, &stranger] {
+    for endpoint in [&control, &worker, &outsider] {
         endpoint.close(CloseReason::Shutdown);
         endpoint.wait_idle().await;
     }

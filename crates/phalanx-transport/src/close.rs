@@ -74,7 +74,7 @@ impl CloseReason {
             4 => Self::PresumedGone,
             HANDSHAKE_CODE_FIRST..=HANDSHAKE_CODE_LAST => Self::NotProven,
             _ => match code.checked_sub(APPLICATION_CODE_BASE).map(u16::try_from) {
-                Some(Ok(code)) => Self::Application { code, detail: readable(detail) },
+                Some(Ok(code)) => Self::Application { code, detail: sanitize(detail) },
                 _ => Self::Unknown { code },
             },
         }
@@ -82,9 +82,9 @@ impl CloseReason {
 }
 
 /// Makes text from a peer safe to log by truncating it and replacing control characters.
-pub(crate) fn readable(detail: &[u8]) -> String {
-    let cut = detail.get(..CloseReason::DETAIL_BYTES_MAX).unwrap_or(detail);
-    String::from_utf8_lossy(cut).chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
+pub(crate) fn sanitize(detail: &[u8]) -> String {
+    let truncated = detail.get(..CloseReason::DETAIL_BYTES_MAX).unwrap_or(detail);
+    String::from_utf8_lossy(truncated).chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
 }
 
 impl fmt::Display for CloseReason {
@@ -136,7 +136,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn reasons_survive_the_wire() {
+    fn close_reasons_round_trip() {
         let application = CloseReason::Application { code: 65_535, detail: "moved".into() };
         for reason in [
             CloseReason::Dropped,
@@ -155,13 +155,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_close_of_a_peer_is_readable(code: u64, detail: Vec<u8>) {
+        fn decoded_close_reason_has_no_control_characters(code: u64, detail: Vec<u8>) {
             let shown = CloseReason::decode(code, &detail).to_string();
             prop_assert!(!shown.contains(char::is_control));
         }
 
         #[test]
-        fn long_details_are_cut_between_characters(detail in ".{0,400}") {
+        fn long_detail_is_truncated_at_char_boundary(detail in ".{0,400}") {
             let reason = CloseReason::Application { code: 1, detail: detail.clone() };
             let (_, bytes) = reason.encode();
             prop_assert!(bytes.len() <= CloseReason::DETAIL_BYTES_MAX);

@@ -47,7 +47,7 @@ pub struct EndpointConfig {
 
 impl EndpointConfig {
     /// Caps the keep-alive intervals so that links do not time out between two keep-alives.
-    pub(crate) fn with_timely_keep_alives(mut self) -> Self {
+    pub(crate) fn with_capped_keep_alives(mut self) -> Self {
         let longest = self.idle_timeout * 3 / 5;
         self.keep_alive_interval = self.keep_alive_interval.min(longest);
         self.worker_keep_alive_interval = self.worker_keep_alive_interval.min(longest);
@@ -77,13 +77,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_keep_alive_comes_after_the_link_is_lost() {
-        let usual = EndpointConfig::default();
-        assert_eq!(usual.with_timely_keep_alives(), usual);
-        let rare = Duration::from_secs(60);
-        let config = EndpointConfig { keep_alive_interval: rare, worker_keep_alive_interval: rare, ..usual };
+    fn keep_alive_intervals_are_capped_below_idle_timeout() {
+        let default = EndpointConfig::default();
+        assert_eq!(default.with_capped_keep_alives(), default);
+        let long_interval = Duration::from_secs(60);
+        let config = EndpointConfig {
+            keep_alive_interval: long_interval,
+            worker_keep_alive_interval: long_interval,
+            ..default
+        };
         let EndpointConfig { keep_alive_interval, worker_keep_alive_interval, .. } =
-            config.with_timely_keep_alives();
-        assert!(keep_alive_interval < usual.idle_timeout && worker_keep_alive_interval < usual.idle_timeout);
+            config.with_capped_keep_alives();
+        assert!(
+            keep_alive_interval < default.idle_timeout && worker_keep_alive_interval < default.idle_timeout
+        );
     }
 }

@@ -30,7 +30,7 @@ impl Entropy for SystemEntropy {
 }
 
 /// Returns `N` random bytes from `entropy`.
-pub(crate) fn draw<const N: usize>(entropy: &dyn Entropy) -> [u8; N] {
+pub(crate) fn random_bytes<const N: usize>(entropy: &dyn Entropy) -> [u8; N] {
     let mut bytes = [0; N];
     entropy.fill(&mut bytes);
     bytes
@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_draws_differ() {
+    fn consecutive_random_values_differ() {
         let entropy = SystemEntropy::new();
         assert_ne!(entropy.bits128(), entropy.bits128());
     }

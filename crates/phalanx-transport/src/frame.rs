@@ -202,8 +202,8 @@ impl FrameDecoder {
             let Some(front) = self.chunks.front_mut() else { return Ok(None) };
             let piece = front.len().min(partial.length - partial.body.len());
             if partial.body.len() + piece > partial.body.capacity() {
-                let room = partial.length.min(RESERVE_GROWTH * (partial.body.len() + piece));
-                partial.body.reserve(room - partial.body.len());
+                let capacity = partial.length.min(RESERVE_GROWTH * (partial.body.len() + piece));
+                partial.body.reserve(capacity - partial.body.len());
             }
             partial.body.extend_from_slice(&front.split_to(piece));
             if front.is_empty() {
@@ -235,9 +235,9 @@ impl FrameDecoder {
             Some(_) => {
                 let length = bytes as usize;
                 // A body that can be shared is not copied, so it needs no buffer.
-                let whole = self.chunks.front().is_some_and(|front| front.len() >= length);
+                let is_complete = self.chunks.front().is_some_and(|front| front.len() >= length);
                 let reserve =
-                    if whole && length >= SHARE_BYTES_MIN { 0 } else { length.min(RESERVE_BYTES_MAX) };
+                    if is_complete && length >= SHARE_BYTES_MIN { 0 } else { length.min(RESERVE_BYTES_MAX) };
                 Ok(Partial { kind, length, body: BytesMut::with_capacity(reserve) })
             }
         }
@@ -259,13 +259,13 @@ mod tests {
         (0..=u8::MAX).fold(FrameCaps::new(), |caps, kind| caps.with(kind, bytes_max))
     }
 
-    fn parts(frames: &[Frame]) -> impl Iterator<Item = (u8, &Bytes)> + Clone {
+    fn kinds_and_bodies(frames: &[Frame]) -> impl Iterator<Item = (u8, &Bytes)> + Clone {
         frames.iter().map(|frame| (frame.kind, &frame.body))
     }
 
     fn wire(frames: &[Frame]) -> Vec<u8> {
         let mut chunks = VecDeque::new();
-        encode_frames(parts(frames), &mut BytesMut::new(), &mut chunks).unwrap();
+        encode_frames(kinds_and_bodies(frames), &mut BytesMut::new(), &mut chunks).unwrap();
         chunks.into_iter().collect::<Vec<_>>().concat()
     }
 
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_above_its_cap_is_refused_before_anything_is_allocated() {
+    fn oversized_frame_is_rejected_before_allocation() {
         let mut decoder = FrameDecoder::new();
         decoder.push(Bytes::from_static(b"\x01\xff\xff\xff\xff"));
         let error = FrameError::TooLarge { kind: 1, bytes: u32::MAX, bytes_max: 9 };
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_follows_what_has_arrived() {
+    fn memory_grows_with_received_bytes() {
         let mut decoder = FrameDecoder::new();
         decoder.push(Bytes::from_static(b"\x01\0\0\0\x01beginning"));
         assert_eq!(decoder.next_frame(&any_kind(FRAME_BYTES_MAX)), Ok(None));
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn kinds_that_are_not_taken_are_refused() {
+    fn unknown_kind_is_rejected() {
         let mut decoder = FrameDecoder::new();
         decoder.push(wire(&[Frame::new(2, "x")]).into());
         assert_eq!(
@@ -311,10 +311,10 @@ mod tests {
     }
 
     #[test]
-    fn a_body_above_every_cap_is_not_sent() {
+    fn oversized_body_is_not_encoded() {
         let frames = [Frame::new(1, "fits"), Frame::new(2, vec![0; FRAME_BYTES_MAX as usize + 1])];
         let (mut scratch, mut chunks) = (BytesMut::new(), VecDeque::new());
-        assert!(encode_frames(parts(&frames), &mut scratch, &mut chunks).is_err());
+        assert!(encode_frames(kinds_and_bodies(&frames), &mut scratch, &mut chunks).is_err());
         assert!(scratch.is_empty() && chunks.is_empty(), "the preceding frame must not be written either");
     }
 
@@ -344,7 +344,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_read_or_refused(chunks in proptest::collection::vec(any::<Vec<u8>>(), 0..6)) {
+        fn arbitrary_bytes_are_decoded_or_rejected(chunks in proptest::collection::vec(any::<Vec<u8>>(), 0..6)) {
             let caps = FrameCaps::new().with(0, 8).with(1, 1_000);
             let mut decoder = FrameDecoder::new();
             for chunk in chunks {
@@ -356,7 +356,7 @@ mod tests {
         }
 
         #[test]
-        fn a_stream_that_ends_inside_a_frame_is_known(cut in 1_usize..=10) {
+        fn truncated_frame_is_detected(cut in 1_usize..=10) {
             let bytes = Bytes::from(wire(&[Frame::new(1, "whole"), Frame::new(2, "torn!")]));
             let mut decoder = FrameDecoder::new();
             decoder.push(bytes.slice(..bytes.len() - cut));

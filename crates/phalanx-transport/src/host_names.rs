@@ -31,7 +31,7 @@ impl HostNames {
     }
 
     /// Returns the host name of `ip` without a trailing dot.
-    pub(crate) fn of(&self, ip: IpAddr) -> Option<String> {
+    pub(crate) fn get(&self, ip: IpAddr) -> Option<String> {
         let names = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         names.get(&ip.to_canonical()).map(|name| name.as_str().trim_end_matches('.').to_owned())
     }
@@ -42,15 +42,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_name_counts_and_memory_is_bounded() {
+    fn latest_name_wins_and_table_is_bounded() {
         let (names, ip) = (HostNames::default(), |n: u32| IpAddr::from(n.to_be_bytes()));
         names.note(ip(7), &"a.example.".parse().unwrap());
         names.clone().note("::ffff:0.0.0.7".parse().unwrap(), &"stack_control.".parse().unwrap());
-        assert_eq!((names.of(ip(7)).as_deref(), names.of(ip(8))), (Some("stack_control"), None));
+        assert_eq!((names.get(ip(7)).as_deref(), names.get(ip(8))), (Some("stack_control"), None));
         for n in 8..10_000 {
             names.note(ip(n), &"b".parse().unwrap());
         }
         assert_eq!(names.0.lock().unwrap().len(), NAMES_MAX);
-        assert!(names.of(ip(9_999)).is_some());
+        assert!(names.get(ip(9_999)).is_some());
     }
 }

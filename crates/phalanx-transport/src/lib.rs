@@ -1,8 +1,9 @@
 #![doc = include_str!("../README.md")]
 
 mod admit;
-mod annex;
+mod auth;
 mod bind_error;
+mod bulk;
 mod canonical;
 mod close;
 mod config;
@@ -11,18 +12,17 @@ mod dial_error;
 mod endpoint;
 mod entropy;
 mod evidence;
+#[cfg(test)]
+mod faulty_network;
 mod frame;
 mod handshake;
 mod host_names;
 mod http_head;
-#[cfg(test)]
-mod liar;
 mod link;
 mod link_error;
 mod mux;
 mod network;
 mod network_tokio;
-mod prove;
 mod proxy;
 mod quic;
 mod seams;
@@ -57,8 +57,17 @@ pub use proxy::{FindingProxy, HttpProxy};
 pub use seams::{Seams, TlsProvider};
 pub use tcp::websocket::{UpgradeError, UpgradeRequest, WebSocketStream, refusal as upgrade_refusal};
 pub use trust::{
-    CLUSTER_NAME_BYTES_MAX, ClusterId, ClusterNameError, Credential, CredentialChanges, LocalNode, Login,
-    LoginError, PASSPORT_BYTES_MAX, PASSWORD_BYTES_MAX, PASSWORD_CHARACTERS_MIN, Passport, PassportError,
-    PassportKey, PassportKind, PasswordError, Right, Rights, RightsError, Secret, SecretTextError, Secrets,
-    SecretsError, SignedPassport, UnknownRight, WorkerCredential, WorkerCredentials,
+    CLUSTER_NAME_BYTES_MAX, Certificate, CertificateError, CertificateKey, CertificateKind, ClusterId,
+    ClusterNameError, Credential, CredentialChanges, LocalNode, Login, LoginError, OperatorRole,
+    PASSPORT_BYTES_MAX, PASSWORD_BYTES_MAX, PASSWORD_CHARACTERS_MIN, PasswordError, Permissions,
+    PermissionsError, Secret, SecretTextError, Secrets, SecretsError, SignedCertificate, UnknownRole,
+    WorkerCredential, WorkerCredentials,
+};
+
+// The names under which these types were released.
+#[doc(no_inline)]
+pub use self::{
+    Certificate as Passport, CertificateError as PassportError, CertificateKey as PassportKey,
+    CertificateKind as PassportKind, OperatorRole as Right, Permissions as Rights,
+    PermissionsError as RightsError, SignedCertificate as SignedPassport, UnknownRole as UnknownRight,
 };

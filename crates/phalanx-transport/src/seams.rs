@@ -37,7 +37,7 @@ impl Seams<'_> {
             network: &TokioNetwork,
             entropy: Arc::new(SystemEntropy::new()),
             tls: TlsProvider::ring(),
-            spawn: Arc::new(OnTokio),
+            spawn: Arc::new(TokioSpawn),
         }
     }
 }
@@ -78,9 +78,9 @@ impl Debug for TlsProvider {
 }
 
 /// A spawner that starts all tasks on the caller's tokio runtime.
-struct OnTokio;
+struct TokioSpawn;
 
-impl Spawn for OnTokio {
+impl Spawn for TokioSpawn {
     fn spawn(&self, work: Work) {
         tokio::spawn(work);
     }

@@ -23,7 +23,7 @@ use crate::seams::TlsProvider;
 /// The ALPN protocol of all links except those over WebSocket.
 pub(crate) const ALPN: &[u8] = b"phalanx/1";
 /// The ALPN protocol of a bulk connection, which carries the bulk streams of a QUIC link.
-pub(crate) const ALPN_ANNEX: &[u8] = b"phalanx-annex/1";
+pub(crate) const ALPN_BULK: &[u8] = b"phalanx-annex/1";
 /// The ALPN protocol of WebSocket connections, which start as HTTP.
 pub(crate) const ALPN_HTTP: &[u8] = b"http/1.1";
 /// The server name that TLS requires. Neither end checks it.
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn one_seed_makes_one_certificate() {
+    fn same_seed_produces_same_certificate() {
         let make = |seed| certificate(&Fixed(seed)).unwrap().0;
         assert_eq!(make(1), make(1));
         assert_ne!(make(1), make(2));

@@ -7,7 +7,7 @@ use phalanx_base::{Lane, Role};
 pub(crate) const DATAGRAM_BUFFER_BYTES: usize = 64 * 1024;
 
 /// The error code of a stream that the application reset or stopped.
-pub(crate) const GIVEN_UP: u32 = 0;
+pub(crate) const ABORTED: u32 = 0;
 /// The error code of a stream that was stopped because one of its frames was rejected.
 pub(crate) const FRAME_REFUSED: u32 = 2;
 

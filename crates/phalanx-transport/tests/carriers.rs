@@ -33,7 +33,7 @@ async fn over(transport: TransportKind) -> Ends {
     link(transport, WireRange { min: 1, max: 1 }).await
 }
 
-async fn link(transport: TransportKind, wire_of_acceptor: WireRange) -> Ends {
+async fn link(transport: TransportKind, acceptor_wire: WireRange) -> Ends {
     let entropy: Arc<dyn Entropy> = Arc::new(SystemEntropy::new());
     let secret = Secret::generate(&*entropy);
     let bind = |name, role, wire| {
@@ -44,7 +44,7 @@ async fn link(transport: TransportKind, wire_of_acceptor: WireRange) -> Ends {
     };
     let dialler = bind("a", Role::Control, WireRange::SUPPORTED);
     dialler.follow(Generation::from_u64(7));
-    let acceptor = bind("b", Role::Worker, wire_of_acceptor);
+    let acceptor = bind("b", Role::Worker, acceptor_wire);
     let dial = dialler.dial_over(acceptor.local_addr(), transport);
     let (a, b) = tokio::join!(dial, acceptor.accept());
     Ends { a: a.unwrap(), b: b.unwrap(), _endpoints: vec![dialler, acceptor] }
@@ -57,13 +57,13 @@ fn in_memory() -> Ends {
 }
 
 #[tokio::test]
-async fn each_end_says_what_it_follows_and_where_it_sees_the_other() {
+async fn introduction_carries_previous_boot_and_observed_address() {
     for transport in [TransportKind::Quic, TransportKind::Tls, TransportKind::WebSocket] {
         let ends = link(transport, WireRange::SUPPORTED).await;
-        let (of_b, of_a) = (ends.a.introduction(), ends.b.introduction());
-        assert_eq!((of_a.previous, of_b.previous), (Some(Generation::from_u64(7)), None));
-        assert_eq!((of_a.seen_at, of_b.seen_at), (ends.a.peer().remote, ends.b.peer().remote));
-        assert!(of_a.seen_at.is_some() && of_b.seen_at.is_some(), "{transport}");
+        let (from_b, from_a) = (ends.a.introduction(), ends.b.introduction());
+        assert_eq!((from_a.previous, from_b.previous), (Some(Generation::from_u64(7)), None));
+        assert_eq!((from_a.seen_at, from_b.seen_at), (ends.a.peer().remote, ends.b.peer().remote));
+        assert!(from_a.seen_at.is_some() && from_b.seen_at.is_some(), "{transport}");
     }
 }
 
@@ -124,18 +124,18 @@ on_every_carrier! {
     async fn frames_round_trip_on_each_lane(ends: Ends) {
         for lane in Lane::ALL {
             for (from, to) in [(&ends.a, &ends.b), (&ends.b, &ends.a)] {
-                let (mut ask, mut answer) = from.open(lane).await.unwrap();
-                ask.send(1, "ping").await.unwrap();
-                ask.finish().unwrap();
-                assert_eq!(ask.send(1, "late").await, Err(StreamError::Finished));
-                let (arrived, mut reply, mut asked) = to.accept().await.unwrap();
+                let (mut request, mut response) = from.open(lane).await.unwrap();
+                request.send(1, "ping").await.unwrap();
+                request.finish().unwrap();
+                assert_eq!(request.send(1, "late").await, Err(StreamError::Finished));
+                let (arrived, mut reply, mut incoming) = to.accept().await.unwrap();
                 assert_eq!(arrived, lane);
-                assert_eq!(asked.next(&CAPS).await, Ok(Some(Frame::new(1, "ping"))));
-                assert_eq!(asked.next(&CAPS).await, Ok(None));
-                assert_eq!(asked.next(&CAPS).await, Ok(None), "the end of the stream is permanent");
+                assert_eq!(incoming.next(&CAPS).await, Ok(Some(Frame::new(1, "ping"))));
+                assert_eq!(incoming.next(&CAPS).await, Ok(None));
+                assert_eq!(incoming.next(&CAPS).await, Ok(None), "the end of the stream is permanent");
                 let large = Frame::new(2, vec![5; 3_000_000]);
                 let (sent, got) =
-                    tokio::join!(reply.send(large.kind, large.body.clone()), answer.next(&CAPS));
+                    tokio::join!(reply.send(large.kind, large.body.clone()), response.next(&CAPS));
                 assert_eq!((sent, got), (Ok(()), Ok(Some(large))));
             }
         }
@@ -175,13 +175,13 @@ on_every_carrier! {
             assert_eq!(receiver.next(&CAPS).await, Err(StreamError::Frame(error)));
             assert_eq!(receiver.next(&CAPS).await, Err(StreamError::Frame(error)), "the error is permanent");
             // The sender learns that the receiver has stopped reading.
-            let told = loop {
+            let send_error = loop {
                 if let Err(error) = sender.send(1, "more").await {
                     break error;
                 }
                 tokio::task::yield_now().await;
             };
-            assert_eq!(told, StreamError::Stopped);
+            assert_eq!(send_error, StreamError::Stopped);
         }
         let (mut sender, _receiver) = ends.a.open(Lane::Request).await.unwrap();
         let too_long = vec![0; FRAME_BYTES_MAX as usize + 1];
@@ -287,19 +287,19 @@ on_every_carrier! {
     async fn both_ends_learn_why_a_link_is_closed(ends: Ends) {
         let (mut sender, mut receiver) = ends.a.open(Lane::Control).await.unwrap();
         sender.send(1, "hello").await.unwrap();
-        let (_, mut reply, mut asked) = ends.b.accept().await.unwrap();
-        assert_eq!(asked.next(&CAPS).await, Ok(Some(Frame::new(1, "hello"))));
+        let (_, mut reply, mut incoming) = ends.b.accept().await.unwrap();
+        assert_eq!(incoming.next(&CAPS).await, Ok(Some(Frame::new(1, "hello"))));
         assert!(!ends.a.is_closed() && ends.b.close_reason().is_none());
 
         let reason = CloseReason::Application { code: 42, detail: "moved away".into() };
         ends.a.close(reason.clone());
         ends.a.close(CloseReason::Shutdown);
-        let (here, there) = (LinkLost::ClosedHere(reason.clone()), LinkLost::ClosedByPeer(reason));
-        assert_eq!(tokio::join!(ends.a.closed(), ends.b.closed()), (here.clone(), there.clone()));
-        assert_eq!((ends.a.close_reason(), ends.b.close_reason()), (Some(here.clone()), Some(there.clone())));
+        let (closed_here, closed_by_peer) = (LinkLost::ClosedHere(reason.clone()), LinkLost::ClosedByPeer(reason));
+        assert_eq!(tokio::join!(ends.a.closed(), ends.b.closed()), (closed_here.clone(), closed_by_peer.clone()));
+        assert_eq!((ends.a.close_reason(), ends.b.close_reason()), (Some(closed_here.clone()), Some(closed_by_peer.clone())));
         for (link, lost, sender, receiver) in [
-            (&ends.a, here, &mut sender, &mut receiver),
-            (&ends.b, there, &mut reply, &mut asked),
+            (&ends.a, closed_here, &mut sender, &mut receiver),
+            (&ends.b, closed_by_peer, &mut reply, &mut incoming),
         ] {
             assert!(link.is_closed());
             assert_eq!(link.open(Lane::Bulk).await.unwrap_err(), lost);
@@ -383,7 +383,7 @@ on_every_carrier! {
         let (sender, receiver) = a.open(Lane::Control).await.unwrap();
         drop(a);
         // A stream also keeps the link open.
-        let (_, mut reply, _asked) = b.accept().await.unwrap();
+        let (_, mut reply, _incoming) = b.accept().await.unwrap();
         reply.send(1, "still here").await.unwrap();
         assert!(!b.is_closed());
         drop((sender, receiver));

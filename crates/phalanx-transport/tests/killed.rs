@@ -18,7 +18,7 @@ use phalanx_transport::{
 use tokio::time::Instant;
 
 /// The environment variable that makes this binary act as the peer. Its value is the secret.
-const BE_THE_PEER: &str = "PHALANX_TEST_PEER_SECRET";
+const PEER_SECRET_ENV: &str = "PHALANX_TEST_PEER_SECRET";
 /// The time within which a link must be lost, which is below the idle timeout. `docs/design/transport.md`
 /// promises two seconds. The actual times are only printed, since they depend on the machine's load.
 const LOST_WITHIN: Duration = Duration::from_secs(8);
@@ -37,7 +37,7 @@ fn bind(name: &str, secret: &Secret, listen: &str) -> Endpoint {
 /// ordinary test.
 #[tokio::test]
 async fn peer() {
-    let Ok(secret) = std::env::var(BE_THE_PEER) else { return };
+    let Ok(secret) = std::env::var(PEER_SECRET_ENV) else { return };
     let endpoint = bind("b", &secret.parse().unwrap(), "127.0.0.1:0");
     println!("\nlistening {}", endpoint.local_addr());
     std::io::stdout().flush().unwrap();
@@ -57,7 +57,7 @@ impl Peer {
     fn start(secret: &Secret) -> Self {
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args(["peer", "--exact", "--nocapture"])
-            .env(BE_THE_PEER, secret.expose())
+            .env(PEER_SECRET_ENV, secret.expose())
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
@@ -82,7 +82,7 @@ impl Drop for Peer {
 }
 
 #[tokio::test]
-async fn a_killed_process_is_noticed_without_a_word_to_say() {
+async fn killed_process_is_detected_on_idle_links() {
     let secret = Secret::generate(&SystemEntropy::new());
     let (node, mut peer) = (bind("a", &secret, "127.0.0.1:0"), Peer::start(&secret));
     let mut links = Vec::new();
@@ -109,12 +109,12 @@ async fn a_killed_process_is_noticed_without_a_word_to_say() {
 /// No ICMP message arrives, because the port is open again. Instead, the new process has the old one's key
 /// for stateless resets.
 #[tokio::test]
-async fn a_process_that_starts_anew_on_the_same_port_ends_the_links_of_the_old_one() {
+async fn restarted_process_on_the_same_port_resets_old_links() {
     let secret = Secret::generate(&SystemEntropy::new());
     let (node, mut peer) = (bind("a", &secret, "127.0.0.1:0"), Peer::start(&secret));
     let link = node.dial(peer.address).await.unwrap();
     peer.kill();
-    let _anew = bind("b", &secret, &peer.address.to_string());
+    let _restarted = bind("b", &secret, &peer.address.to_string());
     let killed = Instant::now();
     let lost = link.closed().await;
     println!("lost {:?} after the restart", killed.elapsed());

@@ -10,7 +10,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use phalanx_operator::forms::Code;
 
-use crate::answer::refusal;
+use crate::response::error_with_status;
 use crate::shared::Shared;
 
 const POLICY: &str =
@@ -73,7 +73,7 @@ files! {
 }
 
 /// Returns the content type for a file name.
-fn kind(name: &str) -> &'static str {
+fn content_type(name: &str) -> &'static str {
     match name.rsplit_once('.').map_or("", |(_, extension)| extension) {
         "html" => "text/html; charset=utf-8",
         "js" => "text/javascript; charset=utf-8",
@@ -89,11 +89,11 @@ fn kind(name: &str) -> &'static str {
 fn find(name: &str) -> Option<Cow<'static, [u8]>> {
     // In debug builds, read from a directory, so that dashboard changes show without a rebuild.
     #[cfg(debug_assertions)]
-    if let Some(folder) = std::env::var_os("PHALANX_WEB_ASSETS") {
-        let is_below = name.split('/').all(|step| !step.is_empty() && !step.starts_with('.'));
-        return std::fs::read(std::path::Path::new(&folder).join(name))
+    if let Some(directory) = std::env::var_os("PHALANX_WEB_ASSETS") {
+        let is_inside = name.split('/').all(|segment| !segment.is_empty() && !segment.starts_with('.'));
+        return std::fs::read(std::path::Path::new(&directory).join(name))
             .ok()
-            .filter(|_| is_below)
+            .filter(|_| is_inside)
             .map(Cow::Owned);
     }
     FILES.iter().find(|(own, _)| *own == name).map(|(_, bytes)| Cow::Borrowed(*bytes))
@@ -105,18 +105,18 @@ pub(crate) fn files() -> impl Iterator<Item = (&'static str, String)> {
 }
 
 pub(crate) async fn serve(State(shared): State<Arc<Shared>>, request: Request) -> Response {
-    if let Err(foreign) = shared.sites.check(request.headers()) {
-        return refusal(StatusCode::FORBIDDEN, Code::Denied, foreign.words());
+    if let Err(error) = shared.origins.check(request.headers()) {
+        return error_with_status(StatusCode::FORBIDDEN, Code::Denied, error.message());
     }
     let name = match request.uri().path().trim_start_matches('/') {
         "" => "index.html",
         name => name,
     };
     let Some(bytes) = find(name) else {
-        return refusal(StatusCode::NOT_FOUND, Code::NotFound, "no such file");
+        return error_with_status(StatusCode::NOT_FOUND, Code::NotFound, "no such file");
     };
     let headers = [
-        (header::CONTENT_TYPE, kind(name)),
+        (header::CONTENT_TYPE, content_type(name)),
         (header::CONTENT_SECURITY_POLICY, POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::X_FRAME_OPTIONS, "DENY"),
@@ -138,24 +138,24 @@ mod tests {
 
     use super::*;
 
-    fn below(folder: &Path, prefix: &str, found: &mut Vec<String>) {
-        for entry in std::fs::read_dir(folder).unwrap() {
+    fn collect_files(directory: &Path, prefix: &str, found: &mut Vec<String>) {
+        for entry in std::fs::read_dir(directory).unwrap() {
             let entry = entry.unwrap();
             let name = format!("{prefix}{}", entry.file_name().to_str().unwrap());
             match entry.file_type().unwrap().is_dir() {
-                true => below(&entry.path(), &format!("{name}/"), found),
+                true => collect_files(&entry.path(), &format!("{name}/"), found),
                 false => found.push(name),
             }
         }
     }
 
     #[test]
-    fn every_file_of_the_folder_is_in_the_program() {
-        let mut there = Vec::new();
-        below(&Path::new(env!("CARGO_MANIFEST_DIR")).join("assets"), "", &mut there);
-        there.sort();
+    fn every_asset_file_is_embedded() {
+        let mut on_disk = Vec::new();
+        collect_files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("assets"), "", &mut on_disk);
+        on_disk.sort();
         let mut names: Vec<&str> = FILES.iter().map(|(name, _)| *name).collect();
         names.sort_unstable();
-        assert_eq!(names, there, "list every file of the assets directory in `files!`");
+        assert_eq!(names, on_disk, "list every file of the assets directory in `files!`");
     }
 }

@@ -34,7 +34,7 @@ impl Query {
     }
 
     /// Parses the last value of a required parameter.
-    pub(crate) fn must<T: FromStr<Err: Display + 'static>>(&self, name: &str) -> Result<T, Trouble> {
+    pub(crate) fn required<T: FromStr<Err: Display + 'static>>(&self, name: &str) -> Result<T, Trouble> {
         self.one(name)?
             .ok_or_else(|| Trouble::usage(format!("the parameter {name} is missing: add ?{name}=")))
     }
@@ -52,13 +52,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_are_read_and_mistakes_named() {
+    fn values_are_parsed_and_errors_name_the_parameter() {
         let query = Query::new("where=gpu%20%26%26+zone%3Da&limit=7&limit=9&after=");
         assert_eq!(query.one::<String>("where").unwrap().unwrap(), "gpu && zone=a");
         assert_eq!((query.one("limit"), query.all("limit")), (Ok(Some(9)), Ok(vec![7, 9])));
         assert_eq!(query.one::<String>("after"), Ok(None));
         assert_eq!((query.unknown(&["where", "limit"]), query.unknown(&["where"])), (None, Some("limit")));
-        assert!(query.must::<u8>("name").unwrap_err().message.contains("?name="));
+        assert!(query.required::<u8>("name").unwrap_err().message.contains("?name="));
         assert!(query.one::<u8>("where").unwrap_err().message.starts_with("where: "));
         let next = Query::new(&query.with("after", "a/b#1"));
         assert_eq!((next.one("after"), next.one("limit")), (Ok(Some("a/b#1".to_owned())), Ok(Some(9))));

@@ -2,13 +2,13 @@
 
 use axum::response::Response;
 use futures_util::future::BoxFuture;
-use phalanx::Right;
+use phalanx::OperatorRole;
 use phalanx_operator::forms::Trouble;
 
-use crate::asked::Asked;
+use crate::request::ApiRequest;
 
 /// The future that a route's handler returns.
-pub(crate) type Answered = BoxFuture<'static, Result<Response, Trouble>>;
+pub(crate) type HandlerFuture = BoxFuture<'static, Result<Response, Trouble>>;
 
 /// The HTTP method of a route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,9 +36,9 @@ pub(crate) struct Route {
     /// The route's path, relative to `v1/`.
     pub(crate) path: &'static str,
     /// A one-sentence summary for the OpenAPI document.
-    pub(crate) about: &'static str,
+    pub(crate) summary: &'static str,
     /// The minimum role, for documentation only. The node enforces its own permission table.
-    pub(crate) right: Right,
+    pub(crate) role: OperatorRole,
     pub(crate) parameters: &'static [Parameter],
     /// The maximum number of body bytes that are held in memory, or 0 if the route takes no body.
     pub(crate) body_max: usize,
@@ -47,65 +47,65 @@ pub(crate) struct Route {
     pub(crate) is_transfer: bool,
     /// An example response for the OpenAPI document.
     pub(crate) sample: &'static str,
-    pub(crate) run: fn(Asked) -> Answered,
+    pub(crate) handler: fn(ApiRequest) -> HandlerFuture,
 }
 
 /// A query parameter of a route.
 pub(crate) struct Parameter {
     pub(crate) name: &'static str,
-    pub(crate) about: &'static str,
-    pub(crate) is_needed: bool,
+    pub(crate) description: &'static str,
+    pub(crate) is_required: bool,
 }
 
-pub(crate) const fn needed(name: &'static str, about: &'static str) -> Parameter {
-    Parameter { name, about, is_needed: true }
+pub(crate) const fn required(name: &'static str, description: &'static str) -> Parameter {
+    Parameter { name, description, is_required: true }
 }
 
-pub(crate) const fn optional(name: &'static str, about: &'static str) -> Parameter {
-    Parameter { name, about, is_needed: false }
+pub(crate) const fn optional(name: &'static str, description: &'static str) -> Parameter {
+    Parameter { name, description, is_required: false }
 }
 
 impl Route {
     /// Creates a read-only `GET` route.
     pub(crate) const fn get(
         path: &'static str,
-        about: &'static str,
+        summary: &'static str,
         parameters: &'static [Parameter],
         sample: &'static str,
-        run: fn(Asked) -> Answered,
+        handler: fn(ApiRequest) -> HandlerFuture,
     ) -> Self {
         Self {
             verb: Verb::Get,
             path,
-            about,
-            right: Right::Read,
+            summary,
+            role: OperatorRole::Read,
             parameters,
             body_max: 0,
             is_transfer: false,
             sample,
-            run,
+            handler,
         }
     }
 
     /// Creates a `POST` route that makes a change.
     pub(crate) const fn post(
         path: &'static str,
-        right: Right,
-        about: &'static str,
+        role: OperatorRole,
+        summary: &'static str,
         parameters: &'static [Parameter],
         sample: &'static str,
-        run: fn(Asked) -> Answered,
+        handler: fn(ApiRequest) -> HandlerFuture,
     ) -> Self {
         Self {
             verb: Verb::Post,
             path,
-            about,
-            right,
+            summary,
+            role,
             parameters,
             body_max: 0,
             is_transfer: false,
             sample,
-            run,
+            handler,
         }
     }
 

@@ -15,10 +15,10 @@ use phalanx_operator::forms::{Code, Trouble};
 use tokio::sync::SemaphorePermit;
 use tokio::time::timeout;
 
-use crate::answer::{empty, form, refusal, trouble};
-use crate::asked::Asked;
-use crate::login::Pass;
+use crate::auth::AuthSession;
 use crate::query::Query;
+use crate::request::ApiRequest;
+use crate::response::{empty, error_response, error_with_status, json_response};
 use crate::route::Route;
 use crate::shared::Shared;
 use crate::upload::Upload;
@@ -41,34 +41,34 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Route> {
 
 pub(crate) fn router(shared: Arc<Shared>) -> Router {
     Router::new()
-        .route("/v1/{*path}", any(answer))
+        .route("/v1/{*path}", any(handle))
         .route("/", get(assets::serve))
         .route("/{*path}", get(assets::serve))
         .with_state(shared)
 }
 
 /// Handles an API request: checks its host and origin, dispatches it, and adds the CORS headers.
-async fn answer(State(shared): State<Arc<Shared>>, request: Request) -> Response {
-    let site = match shared.sites.check(request.headers()) {
-        Ok(site) => site,
-        Err(foreign) => return refusal(StatusCode::FORBIDDEN, Code::Denied, foreign.words()),
+async fn handle(State(shared): State<Arc<Shared>>, request: Request) -> Response {
+    let origin = match shared.origins.check(request.headers()) {
+        Ok(origin) => origin,
+        Err(error) => return error_with_status(StatusCode::FORBIDDEN, Code::Denied, error.message()),
     };
-    let mut response = match (request.method(), &site) {
-        (&Method::OPTIONS, Some(_)) => allowed(),
-        _ => find(shared, request).await,
+    let mut response = match (request.method(), &origin) {
+        (&Method::OPTIONS, Some(_)) => preflight_response(),
+        _ => dispatch(shared, request).await,
     };
     let headers = response.headers_mut();
     headers.insert(header::VARY, HeaderValue::from_static("origin"));
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    if let Some(site) = site {
-        headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, site);
+    if let Some(origin) = origin {
+        headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
         headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, EXPOSED);
     }
     response
 }
 
 /// Returns the response to a CORS preflight request.
-fn allowed() -> Response {
+fn preflight_response() -> Response {
     let mut response = empty(StatusCode::NO_CONTENT);
     let headers = response.headers_mut();
     headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET, POST, PUT, DELETE"));
@@ -79,38 +79,38 @@ fn allowed() -> Response {
     response
 }
 
-async fn find(shared: Arc<Shared>, request: Request) -> Response {
+async fn dispatch(shared: Arc<Shared>, request: Request) -> Response {
     let (parts, body) = request.into_parts();
-    let Some(pass) = Pass::check(&shared.login, &parts) else {
-        let words = "a valid token is required: send `Authorization: Bearer TOKEN`; get a token from `phalanx \
+    let Some(session) = AuthSession::authenticate(&shared.authenticator, &parts) else {
+        let message = "a valid token is required: send `Authorization: Bearer TOKEN`; get a token from `phalanx \
              ui` or `phalanx token create`";
-        let mut response = refusal(StatusCode::UNAUTHORIZED, Code::Denied, words);
+        let mut response = error_with_status(StatusCode::UNAUTHORIZED, Code::Denied, message);
         response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         return response;
     };
     let path = parts.uri.path().trim_start_matches("/v1/");
     if path == "openapi.json" {
-        return form(&api::description());
+        return json_response(&api::openapi());
     }
     let same_path: Vec<&Route> = all().filter(|route| route.path == path).collect();
     if same_path.is_empty() {
-        let words = format!("no route v1/{path}: see v1/openapi.json for all routes");
-        return refusal(StatusCode::NOT_FOUND, Code::NotFound, &words);
+        let message = format!("no route v1/{path}: see v1/openapi.json for all routes");
+        return error_with_status(StatusCode::NOT_FOUND, Code::NotFound, &message);
     }
     let Some(route) = same_path.into_iter().find(|route| route.accepts(parts.method.as_str())) else {
-        let words = format!("v1/{path} does not support {}: see v1/openapi.json", parts.method);
-        return refusal(StatusCode::METHOD_NOT_ALLOWED, Code::Usage, &words);
+        let message = format!("v1/{path} does not support {}: see v1/openapi.json", parts.method);
+        return error_with_status(StatusCode::METHOD_NOT_ALLOWED, Code::Usage, &message);
     };
     let query = parts.uri.query().unwrap_or_default().to_owned();
-    match run(shared, route, &query, pass, Request::from_parts(parts, body)).await {
+    match run(shared, route, &query, session, Request::from_parts(parts, body)).await {
         Ok(response) => response,
-        Err(found) => trouble(&found),
+        Err(error) => error_response(&error),
     }
 }
 
 /// Reserves memory for a request body of up to `bytes_max` bytes. Fails if too little is left.
-fn room(shared: &Shared, most: usize) -> Result<Option<SemaphorePermit<'_>>, Trouble> {
-    let mebibytes = u32::try_from(most.div_ceil(1 << 20)).unwrap_or(u32::MAX);
+fn reserve_memory(shared: &Shared, bytes_max: usize) -> Result<Option<SemaphorePermit<'_>>, Trouble> {
+    let mebibytes = u32::try_from(bytes_max.div_ceil(1 << 20)).unwrap_or(u32::MAX);
     if mebibytes == 0 {
         return Ok(None);
     }
@@ -119,32 +119,32 @@ fn room(shared: &Shared, most: usize) -> Result<Option<SemaphorePermit<'_>>, Tro
 }
 
 /// Calls a read-only route directly, without an HTTP request.
-pub(crate) async fn look(
+pub(crate) async fn call_read_only(
     shared: Arc<Shared>,
     path: &str,
     query: &str,
-    pass: Pass,
+    session: AuthSession,
 ) -> Result<Response, Trouble> {
     let route = all().find(|route| route.path == path && !route.is_change());
     let route = route.ok_or_else(|| Trouble::new(Code::NotFound, format!("no route v1/{path}")))?;
-    run(shared, route, query, pass, Request::new(Body::empty())).await
+    run(shared, route, query, session, Request::new(Body::empty())).await
 }
 
 async fn run(
     shared: Arc<Shared>,
     route: &Route,
     query: &str,
-    pass: Pass,
+    session: AuthSession,
     request: Request,
 ) -> Result<Response, Trouble> {
     let query = Query::new(query);
     let known: Vec<&str> = route.parameters.iter().map(|parameter| parameter.name).collect();
     if let Some(unknown) = query.unknown(&known) {
-        let words = match known.is_empty() {
+        let message = match known.is_empty() {
             true => format!("unknown parameter {unknown}: v1/{} takes no parameters", route.path),
             false => format!("unknown parameter {unknown}: v1/{} takes {}", route.path, known.join(", ")),
         };
-        return Err(Trouble::usage(words));
+        return Err(Trouble::usage(message));
     }
     let (parts, body) = request.into_parts();
     let (memory_bytes, upload, body) = match route.is_transfer && route.is_change() {
@@ -152,33 +152,33 @@ async fn run(
         false => (route.body_max, Upload::default(), body),
     };
     // Hold the reservation until the handler returns, because the body lives that long.
-    let _room = room(&shared, memory_bytes)?;
+    let _reservation = reserve_memory(&shared, memory_bytes)?;
     let body = match route.body_max {
         0 => Bytes::new(),
         // The declared length already exceeds the limit.
-        most if body.size_hint().lower() > most as u64 => {
-            return Err(Trouble::usage(format!("the request body is larger than {most} bytes")));
+        bytes_max if body.size_hint().lower() > bytes_max as u64 => {
+            return Err(Trouble::usage(format!("the request body is larger than {bytes_max} bytes")));
         }
-        most => {
-            let read = timeout(BODY_TIMEOUT, to_bytes(body, most)).await;
+        bytes_max => {
+            let read = timeout(BODY_TIMEOUT, to_bytes(body, bytes_max)).await;
             let read = read.map_err(|_| Trouble::usage("timed out reading the request body"))?;
             read.map_err(|_| {
-                Trouble::usage(format!("the request body is larger than {most} bytes, or was cut off"))
+                Trouble::usage(format!("the request body is larger than {bytes_max} bytes, or was cut off"))
             })?
         }
     };
-    let asked = Asked {
+    let api_request = ApiRequest {
         shared: shared.clone(),
         query,
-        pass,
+        session,
         method: parts.method,
         headers: parts.headers,
         body,
         upload,
     };
-    let answered = (route.run)(asked).await;
+    let result = (route.handler)(api_request).await;
     if route.is_change() {
-        shared.lookout.note_change();
+        shared.node_cache.invalidate();
     }
-    answered
+    result
 }

@@ -13,11 +13,11 @@ use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use crate::lookout::Seen;
+use crate::node_cache::Snapshot;
 use crate::shared::Shared;
 use crate::shares::Shares;
 
-const EVERY: Duration = Duration::from_secs(10);
+const INTERVAL: Duration = Duration::from_secs(10);
 
 /// The number of samples that cover one hour.
 const SAMPLES_MAX: usize = 360;
@@ -26,7 +26,7 @@ const SAMPLES_MAX: usize = 360;
 const NODES_MAX: usize = 64;
 
 /// The timeout for querying a control node's metrics.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(2);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The metrics of the cluster at one point in time.
 #[derive(Debug, Clone, Default)]
@@ -57,18 +57,18 @@ struct Counts {
 }
 
 #[derive(Default)]
-struct Kept {
+struct History {
     /// The samples, oldest first. `None` marks an interval without viewers.
     samples: VecDeque<Option<Arc<Sample>>>,
     last: Option<(Instant, BTreeMap<NodeId, Counts>)>,
     shares: Shares,
     /// The nodes that have their own series, least recently requested first.
-    wanted: VecDeque<NodeId>,
+    tracked: VecDeque<NodeId>,
 }
 
 /// The metric samples of the last hour.
 #[derive(Default)]
-pub(crate) struct Samples(Mutex<Kept>);
+pub(crate) struct Samples(Mutex<History>);
 
 /// Returns the sum of all series of the metric `name`.
 fn sum(families: &[MetricFamily], name: &str) -> f64 {
@@ -77,13 +77,14 @@ fn sum(families: &[MetricFamily], name: &str) -> f64 {
     series.map(|series| number(&series.value)).sum()
 }
 
-fn mean(of: impl Iterator<Item = Option<u8>>) -> Option<f64> {
-    let (count, sum) = of.flatten().fold((0_u32, 0.0), |(count, sum), one| (count + 1, sum + f64::from(one)));
+fn mean(values: impl Iterator<Item = Option<u8>>) -> Option<f64> {
+    let (count, sum) =
+        values.flatten().fold((0_u32, 0.0), |(count, sum), one| (count + 1, sum + f64::from(one)));
     (count > 0).then(|| (sum / f64::from(count) * 10.0).round() / 10.0)
 }
 
 impl Point {
-    fn of<'n>(nodes: impl Iterator<Item = &'n Node> + Clone) -> Self {
+    fn from_nodes<'n>(nodes: impl Iterator<Item = &'n Node> + Clone) -> Self {
         Self {
             calls: None,
             failures: None,
@@ -106,44 +107,45 @@ impl Point {
 
 /// Returns the calls and failures per second between two readings. A counter that has decreased belongs to a
 /// restarted node, and counts from zero.
-fn pace(before: Counts, now: Counts, seconds: f64) -> (f64, f64) {
-    let each = |before: f64, now: f64| if now >= before { (now - before) / seconds } else { now / seconds };
-    (each(before.calls, now.calls), each(before.failures, now.failures))
+fn rates(before: Counts, now: Counts, seconds: f64) -> (f64, f64) {
+    let rate = |before: f64, now: f64| if now >= before { (now - before) / seconds } else { now / seconds };
+    (rate(before.calls, now.calls), rate(before.failures, now.failures))
 }
 
 impl Samples {
     /// Returns the latest sample, or takes a new one if that is older than `INTERVAL`.
-    pub(crate) async fn look(&self, shared: &Shared, seen: &Seen) -> Result<Arc<Sample>, Trouble> {
-        let mut kept = self.0.lock().await;
-        let age = kept.last.as_ref().map(|(at, _)| at.elapsed());
-        if let (Some(age), Some(Some(newest))) = (age, kept.samples.back())
-            && age < EVERY
+    pub(crate) async fn latest(&self, shared: &Shared, snapshot: &Snapshot) -> Result<Arc<Sample>, Trouble> {
+        let mut history = self.0.lock().await;
+        let age = history.last.as_ref().map(|(at, _)| at.elapsed());
+        if let (Some(age), Some(Some(newest))) = (age, history.samples.back())
+            && age < INTERVAL
         {
             return Ok(newest.clone());
         }
-        let counts = ask(shared, seen).await?;
-        let partitions = kept.shares.of(seen.control().map_or(&[], |control| &control.members));
-        let sample = kept.sample(seen, &counts, partitions);
+        let counts = query_counts(shared, snapshot).await?;
+        let partitions =
+            history.shares.partitions(snapshot.control().map_or(&[], |control| &control.members));
+        let sample = history.sample(snapshot, &counts, partitions);
         // Mark the intervals since the last sample as missing.
-        let steps = age.map_or(1, |age| age.as_secs() / EVERY.as_secs()).max(1);
+        let steps = age.map_or(1, |age| age.as_secs() / INTERVAL.as_secs()).max(1);
         let missed = usize::try_from(steps - 1).unwrap_or(SAMPLES_MAX).min(SAMPLES_MAX);
-        kept.samples.extend(std::iter::repeat_n(None, missed));
-        kept.samples.push_back(Some(sample.clone()));
-        let excess = kept.samples.len().saturating_sub(SAMPLES_MAX);
-        kept.samples.drain(..excess);
-        kept.last = Some((Instant::now(), counts));
+        history.samples.extend(std::iter::repeat_n(None, missed));
+        history.samples.push_back(Some(sample.clone()));
+        let excess = history.samples.len().saturating_sub(SAMPLES_MAX);
+        history.samples.drain(..excess);
+        history.last = Some((Instant::now(), counts));
         Ok(sample)
     }
 
     /// Returns the series of the whole cluster, or of one node, as JSON. A node's series starts when it is
     /// first requested.
-    pub(crate) async fn shown(&self, node: Option<&NodeId>) -> Value {
-        let mut kept = self.0.lock().await;
+    pub(crate) async fn series_json(&self, node: Option<&NodeId>) -> Value {
+        let mut history = self.0.lock().await;
         if let Some(node) = node {
-            kept.wanted.retain(|wanted| wanted != node);
-            kept.wanted.push_back(node.clone());
-            if kept.wanted.len() > NODES_MAX {
-                kept.wanted.pop_front();
+            history.tracked.retain(|tracked| tracked != node);
+            history.tracked.push_back(node.clone());
+            if history.tracked.len() > NODES_MAX {
+                history.tracked.pop_front();
             }
         }
         let point = |sample: &Option<Arc<Sample>>| match (sample, node) {
@@ -151,12 +153,12 @@ impl Samples {
             (Some(sample), None) => Some(sample.all),
             (None, _) => None,
         };
-        let points: Vec<Option<Point>> = kept.samples.iter().map(point).collect();
+        let points: Vec<Option<Point>> = history.samples.iter().map(point).collect();
         let series = |value: fn(&Point) -> Value| -> Value {
             points.iter().map(|point| point.as_ref().map_or(Value::Null, value)).collect()
         };
         json!({
-            "every_seconds": EVERY.as_secs(),
+            "every_seconds": INTERVAL.as_secs(),
             "series": {
                 "calls": series(|point| json!(point.calls)),
                 "failures": series(|point| json!(point.failures)),
@@ -169,43 +171,46 @@ impl Samples {
     }
 }
 
-impl Kept {
+impl History {
     fn sample(
         &self,
-        seen: &Seen,
+        snapshot: &Snapshot,
         counts: &BTreeMap<NodeId, Counts>,
         partitions: BTreeMap<NodeId, u64>,
     ) -> Arc<Sample> {
-        let paces: BTreeMap<&NodeId, (f64, f64)> = match &self.last {
+        let node_rates: BTreeMap<&NodeId, (f64, f64)> = match &self.last {
             None => BTreeMap::new(),
             Some((at, before)) => {
                 let seconds = at.elapsed().as_secs_f64().max(1.0);
                 let known = counts.iter().filter_map(|(node, now)| Some((node, *before.get(node)?, *now)));
-                known.map(|(node, before, now)| (node, pace(before, now, seconds))).collect()
+                known.map(|(node, before, now)| (node, rates(before, now, seconds))).collect()
             }
         };
-        let all = paces.values().copied().reduce(|one, other| (one.0 + other.0, one.1 + other.1));
-        let nodes = self.wanted.iter().filter_map(|name| {
-            let node = seen.nodes.nodes.iter().find(|node| node.node == *name)?;
-            Some((name.clone(), Point::of(std::iter::once(node)).with_calls(paces.get(name).copied())))
+        let all = node_rates.values().copied().reduce(|one, other| (one.0 + other.0, one.1 + other.1));
+        let nodes = self.tracked.iter().filter_map(|name| {
+            let node = snapshot.nodes.nodes.iter().find(|node| node.node == *name)?;
+            Some((
+                name.clone(),
+                Point::from_nodes(std::iter::once(node)).with_calls(node_rates.get(name).copied()),
+            ))
         });
-        let all = Point::of(seen.nodes.nodes.iter()).with_calls(all);
+        let all = Point::from_nodes(snapshot.nodes.nodes.iter()).with_calls(all);
         Arc::new(Sample { all, partitions, nodes: nodes.collect() })
     }
 }
 
 /// Queries the call counters of the live control nodes. Omits those that do not respond.
-async fn ask(shared: &Shared, seen: &Seen) -> Result<BTreeMap<NodeId, Counts>, Trouble> {
-    let members = seen.control().map_or(&[][..], |control| &control.members);
-    let lives = |liveness| matches!(liveness, Liveness::Alive | Liveness::Suspect);
-    let calls = shared.way.lookout().await?.calls().await?;
-    let options = CallOptions { deadline: ANSWERED_WITHIN, patience: ANSWERED_WITHIN, idempotent: true };
-    let asking = members.iter().filter(|member| lives(member.liveness)).map(|member| {
+async fn query_counts(shared: &Shared, snapshot: &Snapshot) -> Result<BTreeMap<NodeId, Counts>, Trouble> {
+    let members = snapshot.control().map_or(&[][..], |control| &control.members);
+    let is_live = |liveness| matches!(liveness, Liveness::Alive | Liveness::Suspect);
+    let calls = shared.connector.shared_client().await?.calls().await?;
+    let options = CallOptions { deadline: QUERY_TIMEOUT, patience: QUERY_TIMEOUT, idempotent: true };
+    let queries = members.iter().filter(|member| is_live(member.liveness)).map(|member| {
         let (node, worker) =
             (member.node.node.clone(), calls.worker(&member.node.node).with(options.clone()));
         async move { Some((node, NodeMetrics::ask(&worker).await.ok()?)) }
     });
-    let counted = join_all(asking).await.into_iter().flatten().map(|(node, families)| {
+    let counted = join_all(queries).await.into_iter().flatten().map(|(node, families)| {
         let calls = sum(&families, "phalanx_calls_total");
         let failures = sum(&families, "phalanx_call_failures_total");
         (node, Counts { calls, failures })
@@ -218,10 +223,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counters_are_told_by_the_second_and_may_begin_anew() {
+    fn rates_handle_counter_resets() {
         let counts = |calls, failures| Counts { calls, failures };
-        assert_eq!(pace(counts(100.0, 3.0), counts(200.0, 3.0), 10.0), (10.0, 0.0));
-        assert_eq!(pace(counts(100.0, 3.0), counts(20.0, 1.0), 10.0), (2.0, 0.1));
+        assert_eq!(rates(counts(100.0, 3.0), counts(200.0, 3.0), 10.0), (10.0, 0.0));
+        assert_eq!(rates(counts(100.0, 3.0), counts(20.0, 1.0), 10.0), (2.0, 0.1));
         assert_eq!((mean([Some(1), None, Some(2)].into_iter()), mean([None].into_iter())), (Some(1.5), None));
     }
 }

@@ -26,10 +26,10 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(15);
 const BUFFER_BYTES_MAX: usize = 64 << 10;
 
 /// How long a write may be blocked by a client that does not read.
-const STUCK_MAX: Duration = Duration::from_secs(30);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The delay before accepting again after an accept error.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The client's address, stored in a request's extensions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -77,11 +77,11 @@ impl HttpServer {
                 Some(_) = connections.join_next(), if !connections.is_empty() => {}
                 accepted = self.listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
                     Ok((stream, peer)) => {
-                        connections.spawn(converse(stream, router.clone().layer(Extension(Peer(peer)))));
+                        connections.spawn(serve_connection(stream, router.clone().layer(Extension(Peer(peer)))));
                     }
                     Err(error) => {
                         tracing::warn!(%error, "cannot accept an HTTP connection");
-                        sleep(ACCEPT_PAUSE).await;
+                        sleep(ACCEPT_BACKOFF).await;
                     }
                 },
             }
@@ -89,38 +89,38 @@ impl HttpServer {
     }
 }
 
-async fn converse(stream: TcpStream, router: Router) {
+async fn serve_connection(stream: TcpStream, router: Router) {
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT).max_buf_size(BUFFER_BYTES_MAX);
     // Disable Nagle's algorithm, so that small stream messages are sent at once.
     let _ = stream.set_nodelay(true);
-    let io = TokioIo::new(Impatient { stream, stuck: None });
+    let io = TokioIo::new(WriteTimeoutStream { stream, timer: None });
     if let Err(error) = http.serve_connection(io, TowerToHyperService::new(router)).await {
         tracing::debug!(%error, "HTTP connection ended");
     }
 }
 
 /// A TCP stream whose writes fail if the client does not read for `WRITE_TIMEOUT`.
-struct Impatient {
+struct WriteTimeoutStream {
     stream: TcpStream,
-    stuck: Option<Pin<Box<Sleep>>>,
+    timer: Option<Pin<Box<Sleep>>>,
 }
 
-impl Impatient {
+impl WriteTimeoutStream {
     /// Passes on the result of a write, or returns a timeout error once writes have been blocked for too
     /// long.
     fn check<T>(&mut self, context: &mut Context<'_>, written: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if written.is_ready() {
-            self.stuck = None;
+            self.timer = None;
             return written;
         }
-        let stuck = self.stuck.get_or_insert_with(|| Box::pin(sleep(STUCK_MAX)));
-        ready!(stuck.as_mut().poll(context));
+        let timer = self.timer.get_or_insert_with(|| Box::pin(sleep(WRITE_TIMEOUT)));
+        ready!(timer.as_mut().poll(context));
         Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
     }
 }
 
-impl AsyncRead for Impatient {
+impl AsyncRead for WriteTimeoutStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -130,7 +130,7 @@ impl AsyncRead for Impatient {
     }
 }
 
-impl AsyncWrite for Impatient {
+impl AsyncWrite for WriteTimeoutStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -4,21 +4,21 @@ use std::sync::Arc;
 
 use tokio::sync::Semaphore;
 
-use crate::departures::Departures;
-use crate::login::Login;
-use crate::lookout::Lookout;
+use crate::auth::Authenticator;
+use crate::connector::Connector;
+use crate::drains::Drains;
+use crate::node_cache::NodeCache;
+use crate::origin::AllowedOrigins;
 use crate::samples::Samples;
-use crate::site::Sites;
-use crate::way::Way;
 
 /// The state that all requests to one router share.
 pub(crate) struct Shared {
-    pub(crate) way: Way,
-    pub(crate) login: Arc<Login>,
-    pub(crate) sites: Sites,
-    pub(crate) lookout: Lookout,
+    pub(crate) connector: Connector,
+    pub(crate) authenticator: Arc<Authenticator>,
+    pub(crate) origins: AllowedOrigins,
+    pub(crate) node_cache: NodeCache,
     pub(crate) samples: Samples,
-    pub(crate) departures: Departures,
+    pub(crate) drains: Drains,
     pub(crate) streams: Arc<Semaphore>,
     /// The memory budget for request bodies, with one permit per MiB.
     pub(crate) bodies: Semaphore,

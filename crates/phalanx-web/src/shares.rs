@@ -18,15 +18,15 @@ pub(crate) struct Shares {
 impl Shares {
     /// Returns the number of partitions of each live control node. A node that is down is omitted, because
     /// its partitions have failed over.
-    pub(crate) fn of(&mut self, members: &[Member]) -> BTreeMap<NodeId, u64> {
+    pub(crate) fn partitions(&mut self, members: &[Member]) -> BTreeMap<NodeId, u64> {
         let roster = RosterView::new(members.iter().filter_map(entry).collect());
         if self.roster != roster {
             self.placement = Placement::compute(&roster);
             self.roster = roster;
         }
-        let lives = |member: &&Member| matches!(member.liveness, Liveness::Alive | Liveness::Suspect);
+        let is_live = |member: &&Member| matches!(member.liveness, Liveness::Alive | Liveness::Suspect);
         let share = |node: &NodeId| (node.clone(), self.placement.share(node) as u64);
-        members.iter().filter(lives).map(|member| share(&member.node.node)).collect()
+        members.iter().filter(is_live).map(|member| share(&member.node.node)).collect()
     }
 }
 
@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn each_control_node_that_lives_has_its_share_whether_it_answers_or_not() {
+    fn every_live_control_node_has_a_partition_count() {
         let active = Some(MemberState::Active);
         let mut members = vec![
             member("a", Liveness::Alive, active, 1),
@@ -71,13 +71,13 @@ mod tests {
             member("c", Liveness::Alive, Some(MemberState::Joining), 1),
         ];
         let mut shares = Shares::default();
-        let told = shares.of(&members);
-        let named = |name: &str| told.get(&name.parse::<NodeId>().unwrap()).copied();
-        let (a, b) = (named("a").unwrap(), named("b").unwrap());
-        assert_eq!((a + b, named("c")), (65_536, Some(0)));
+        let counts = shares.partitions(&members);
+        let count_of = |name: &str| counts.get(&name.parse::<NodeId>().unwrap()).copied();
+        let (a, b) = (count_of("a").unwrap(), count_of("b").unwrap());
+        assert_eq!((a + b, count_of("c")), (65_536, Some(0)));
         assert!(b > a && a > 15_000, "{a} and {b}");
         members.push(member("d", Liveness::Down, active, 1));
-        let told = shares.of(&members);
-        assert!(told.len() == 3 && told.values().sum::<u64>() < 65_536, "{told:?}");
+        let counts = shares.partitions(&members);
+        assert!(counts.len() == 3 && counts.values().sum::<u64>() < 65_536, "{counts:?}");
     }
 }

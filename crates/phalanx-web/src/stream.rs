@@ -14,10 +14,10 @@ use serde_json::{Value, json};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout_at};
 
-use crate::login::Pass;
+use crate::auth::AuthSession;
 
 /// The interval at which a stream authenticates its client again, and sends a keep-alive if it is idle.
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// One message of a server-sent event stream.
 #[derive(Debug, Clone, PartialEq)]
@@ -32,14 +32,14 @@ impl Message {
         Self { event: None, data }
     }
 
-    pub(crate) fn of(event: &'static str, data: Value) -> Self {
+    pub(crate) fn with_event(event: &'static str, data: Value) -> Self {
         Self { event: Some(event), data }
     }
 
     /// Creates the final message of a stream that has failed.
     #[cfg_attr(not(feature = "process"), expect(dead_code, reason = "only program logs end with an error"))]
-    pub(crate) fn trouble(trouble: &Trouble) -> Self {
-        Self::of("error", json!({"error": trouble.message, "code": trouble.code.number()}))
+    pub(crate) fn error(error: &Trouble) -> Self {
+        Self::with_event("error", json!({"error": error.message, "code": error.code.number()}))
     }
 
     fn text(&self) -> String {
@@ -53,22 +53,22 @@ impl Message {
 /// valid. Messages are produced only as fast as the client reads them.
 pub(crate) fn send(
     messages: BoxStream<'static, Message>,
-    pass: Pass,
-    place: OwnedSemaphorePermit,
+    session: AuthSession,
+    permit: OwnedSemaphorePermit,
 ) -> Response {
-    let begun = (messages, pass, place, Instant::now() + PAUSE_MAX);
-    let pieces = unfold(begun, |(mut messages, pass, place, mut look_at)| async move {
-        let text = match timeout_at(look_at, messages.next()).await {
+    let state = (messages, session, permit, Instant::now() + KEEP_ALIVE_INTERVAL);
+    let pieces = unfold(state, |(mut messages, session, permit, mut check_at)| async move {
+        let text = match timeout_at(check_at, messages.next()).await {
             Ok(message) => message?.text(),
             Err(_) => ":\n\n".to_owned(),
         };
-        if Instant::now() >= look_at {
-            look_at = Instant::now() + PAUSE_MAX;
-            if !pass.is_good() {
+        if Instant::now() >= check_at {
+            check_at = Instant::now() + KEEP_ALIVE_INTERVAL;
+            if !session.is_valid() {
                 return None;
             }
         }
-        Some((Ok::<_, Infallible>(Bytes::from(text)), (messages, pass, place, look_at)))
+        Some((Ok::<_, Infallible>(Bytes::from(text)), (messages, session, permit, check_at)))
     });
     let headers = [
         (header::CONTENT_TYPE, "text/event-stream"),

@@ -6,68 +6,68 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use axum::http::request::Parts;
-use phalanx::{OperatorToken, Passports};
+use phalanx::{Certificates, OperatorToken};
 use phalanx_operator::Visitor;
 use tokio::time::Instant;
 
-use crate::login::bearer;
+use crate::auth::bearer;
 use crate::server::Peer;
 
 /// The maximum number of verified tokens in the cache.
-const KNOWN_MAX: usize = 1_024;
+const CACHED_MAX: usize = 1_024;
 
 /// The maximum number of signature verifications per second. Each takes tens of microseconds.
-const CHECKED_MAX: u32 = 50;
+const VERIFICATIONS_PER_SECOND: u32 = 50;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// An authenticator for operators' bearer tokens.
 pub(crate) struct Tokens {
-    passports: Passports,
+    certificates: Certificates,
     state: Mutex<State>,
 }
 
 struct State {
     /// The verified tokens, keyed by hash so that no secret is kept in memory.
-    known: BTreeMap<[u8; blake3::OUT_LEN], OperatorToken>,
+    verified: BTreeMap<[u8; blake3::OUT_LEN], OperatorToken>,
     second: Instant,
     checked: u32,
 }
 
 impl State {
     /// Counts one signature verification, and returns whether it is within the rate limit.
-    fn may_check(&mut self) -> bool {
+    fn may_verify(&mut self) -> bool {
         if self.second.elapsed() >= SECOND {
             (self.second, self.checked) = (Instant::now(), 0);
         }
         self.checked += 1;
-        self.checked <= CHECKED_MAX
+        self.checked <= VERIFICATIONS_PER_SECOND
     }
 }
 
 impl Tokens {
-    pub(crate) fn new(passports: Passports) -> Self {
-        let state = State { known: BTreeMap::new(), second: Instant::now(), checked: 0 };
-        Self { passports, state: Mutex::new(state) }
+    pub(crate) fn new(certificates: Certificates) -> Self {
+        let state = State { verified: BTreeMap::new(), second: Instant::now(), checked: 0 };
+        Self { certificates, state: Mutex::new(state) }
     }
 
     fn read(&self, text: &str) -> Option<OperatorToken> {
         let hash = *blake3::hash(text.as_bytes()).as_bytes();
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(token) = state.known.get(&hash) {
+        if let Some(token) = state.verified.get(&hash) {
             return Some(token.clone());
         }
-        let token = if state.may_check() { self.passports.read_token(text)? } else { return None };
-        if state.known.len() >= KNOWN_MAX {
-            state.known.clear();
+        let token = if state.may_verify() { self.certificates.read_token(text)? } else { return None };
+        if state.verified.len() >= CACHED_MAX {
+            state.verified.clear();
         }
-        state.known.insert(hash, token.clone());
+        state.verified.insert(hash, token.clone());
         Some(token)
     }
 
     /// Returns the user of the request's bearer token, if the token is valid.
-    pub(crate) fn visitor(&self, head: &Parts) -> Option<Visitor> {
+    pub(crate) fn authenticate(&self, head: &Parts) -> Option<Visitor> {
         let token = self.read(bearer(head)?)?;
-        self.passports.check_token(&token).ok()?;
+        self.certificates.check_token(&token).ok()?;
         let peer = head.extensions.get::<Peer>().map_or_else(|| "http".to_owned(), |peer| peer.0.to_string());
         Some(Visitor::new(token.name.as_str(), token.rights).from(peer))
     }

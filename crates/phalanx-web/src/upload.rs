@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_body_may_take_long_but_must_not_trickle() {
+    async fn slow_upload_is_accepted_only_above_the_minimum_rate() {
         for (chunk_bytes, is_accepted) in [(512 << 10, true), (1, false)] {
             let slow = stream::iter(0..20).then(move |_| async move {
                 tokio::time::sleep(Duration::from_secs(20)).await;

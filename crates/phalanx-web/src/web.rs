@@ -10,16 +10,16 @@ use phalanx_operator::forms::Trouble;
 use phalanx_operator::{Client, Door, Operated, Visitor};
 use tokio::sync::Semaphore;
 
-use crate::departures::Departures;
-use crate::login::Login;
-use crate::lookout::Lookout;
+use crate::auth::Authenticator;
+use crate::connector::Connector;
+use crate::drains::Drains;
+use crate::node_cache::NodeCache;
+use crate::origin::AllowedOrigins;
 use crate::record::Recorder;
 use crate::routes;
 use crate::samples::Samples;
 use crate::shared::Shared;
-use crate::site::Sites;
 use crate::tokens::Tokens;
-use crate::way::Way;
 
 /// The maximum number of concurrent streams. Each visible dashboard tab has one.
 const STREAMS_MAX: usize = 256;
@@ -27,8 +27,8 @@ const STREAMS_MAX: usize = 256;
 /// The HTTP API and dashboard of a cluster.
 #[must_use = "does nothing until its router is served"]
 pub struct Web {
-    way: Way,
-    login: Arc<Login>,
+    connector: Connector,
+    authenticator: Arc<Authenticator>,
     origins: Vec<WebOrigin>,
 }
 
@@ -38,15 +38,15 @@ impl Web {
     /// By default, it admits holders of a token from `phalanx token create`. Use [`access`](Self::access) to
     /// authenticate users differently. A worker cannot verify tokens, so by default it admits no one.
     pub fn new(node: impl Into<Door>) -> Self {
-        let door = node.into();
-        let login: Arc<Login> = match door.node() {
+        let listener = node.into();
+        let authenticator: Arc<Authenticator> = match listener.node() {
             Operated::Control(control) => {
-                let tokens = Tokens::new(control.passports());
-                Arc::new(move |head: &Parts| tokens.visitor(head))
+                let tokens = Tokens::new(control.certificates());
+                Arc::new(move |head: &Parts| tokens.authenticate(head))
             }
             Operated::Worker { .. } => Arc::new(|_: &Parts| None),
         };
-        Self { way: Way::Door(door), login, origins: Vec::new() }
+        Self { connector: Connector::InProcess(listener), authenticator, origins: Vec::new() }
     }
 
     /// Creates the API for a node in another process. `connect` opens a connection to it as the user who runs
@@ -55,14 +55,21 @@ impl Web {
     pub fn through(
         connect: impl Fn() -> BoxFuture<'static, Result<Client, Trouble>> + Send + Sync + 'static,
     ) -> Self {
-        Self { way: Way::Connect(Arc::new(connect)), login: Arc::new(|_: &Parts| None), origins: Vec::new() }
+        Self {
+            connector: Connector::Remote(Arc::new(connect)),
+            authenticator: Arc::new(|_: &Parts| None),
+            origins: Vec::new(),
+        }
     }
 
     /// Replaces the authentication. `authenticator` receives the head of each request, and returns the user
     /// with their permissions, or `None` to reject the request. It is called again every five seconds while a
     /// stream is open.
-    pub fn access(mut self, login: impl Fn(&Parts) -> Option<Visitor> + Send + Sync + 'static) -> Self {
-        self.login = Arc::new(login);
+    pub fn access(
+        mut self,
+        authenticator: impl Fn(&Parts) -> Option<Visitor> + Send + Sync + 'static,
+    ) -> Self {
+        self.authenticator = Arc::new(authenticator);
         self
     }
 
@@ -86,11 +93,20 @@ impl Web {
     }
 
     fn shared(self) -> Arc<Shared> {
-        let Self { way, login, origins } = self;
-        let (sites, lookout) = (Sites::new(origins), Lookout::new());
+        let Self { connector, authenticator, origins } = self;
+        let (allowed_origins, node_cache) = (AllowedOrigins::new(origins), NodeCache::new());
         let streams = Arc::new(Semaphore::new(STREAMS_MAX));
-        let (samples, departures) = (Samples::default(), Departures::default());
+        let (samples, drains) = (Samples::default(), Drains::default());
         let bodies = Semaphore::new(routes::BODIES_MIB_MAX);
-        Arc::new(Shared { way, login, sites, lookout, samples, departures, streams, bodies })
+        Arc::new(Shared {
+            connector,
+            authenticator,
+            origins: allowed_origins,
+            node_cache,
+            samples,
+            drains,
+            streams,
+            bodies,
+        })
     }
 }

@@ -50,7 +50,7 @@ pub enum StartError {
 }
 
 /// Formats a dial error, prefixed with the socket address unless the error already includes it.
-fn dialled(socket: SocketAddr, error: &DialError) -> String {
+fn describe_dial_error(socket: SocketAddr, error: &DialError) -> String {
     match error {
         DialError::Unreachable { .. } => error.to_string(),
         error => format!("{socket}: {error}"),
@@ -70,7 +70,7 @@ pub enum ConnectError {
         address: Address,
     },
     /// The peer did not respond, or refused the connection.
-    #[error("{}", dialled(*socket, error))]
+    #[error("{}", describe_dial_error(*socket, error))]
     Dial {
         /// The socket address that was dialled last.
         socket: SocketAddr,

@@ -15,7 +15,7 @@ fn exported(source: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn the_front_page_names_each_export_once_or_more() {
+fn front_page_lists_every_export() {
     let (exported, page) = (exported(include_str!("lib.rs")), include_str!("exports.md"));
     assert!(exported.len() > 150 && exported.contains("MemberEvent"), "{exported:?}");
     let is_named =

@@ -2,8 +2,6 @@
 #![doc = include_str!("exports.md")]
 
 mod assembly;
-mod breakdown;
-mod choosing;
 mod config;
 mod control;
 mod data;
@@ -14,6 +12,7 @@ mod exports_tests;
 mod jobs;
 mod link;
 mod metrics;
+mod panic_shutdown;
 mod peering;
 mod peers;
 pub mod prelude;
@@ -28,16 +27,16 @@ mod topics;
 mod without_udp_tests;
 mod work;
 mod worker;
+mod workforce;
 
-pub use choosing::{SubmitError, Workforce};
 pub use config::Config;
 pub use control::{Control, ControlBuilder};
 pub use data::{DataSets, SetChangeError};
 pub use error::{ConnectError, StartError};
 pub use event::events::{ClusterEvent, ClusterEvents, NumberedEvent};
 pub use jobs::{Job, JobChangeError, Jobs};
+pub use link::certificate::kept_login;
 pub use link::news::PublishError;
-pub use link::own_passport::kept_login;
 pub use metrics::{
     MetricFamily, MetricKind, MetricSeries, MetricValue, MetricsError, MetricsFormat, NodeMetrics,
 };
@@ -45,7 +44,7 @@ pub use peering::discovery::StrategyView;
 pub use peering::mesh::{DiscoveryView, SocketView};
 pub use peering::operator::{Operator, OperatorError, OperatorListener, OperatorStream};
 pub use peering::operator_counts::OperatorCounts;
-pub use peering::operator_questions::OperatorQuestion;
+pub use peering::operator_requests::OperatorQuestion;
 pub use peers::IntoPeers;
 pub use phalanx_mqtt::{
     Action as TopicAction, ClientInfo, ClientsStatus, Identity, Rule as TopicRule, Version as MqttVersion,
@@ -58,12 +57,12 @@ pub use runtime::notice::Notice;
 pub use runtime::spawn::TokioSpawn;
 pub use runtime::store::{FileStore, FileStoreError, MemoryStore, Store, StoreError};
 pub use secret_change::SecretChangeError;
+pub use shared::certificates::{CertificateChangeError, CertificateStatus, Certificates, OperatorToken};
 pub use shared::cluster::Ownership;
 pub use shared::formation::Formation;
-pub use shared::knowledge::Knowledge;
-pub use shared::labelling::LabelsChangeError;
+pub use shared::labels::LabelsChangeError;
 pub use shared::missing::{MissingTask, MissingWorker};
-pub use shared::passports::{OperatorToken, PassportChangeError, PassportStatus, Passports};
+pub use shared::sync_state::SyncState;
 pub use topics::{
     Mqtt, MqttCertificate, MqttError, PublishMessage, RuleChangeError, Topic, TopicMessage,
     TopicPublishError, TopicSubscribeError, TopicSubscriber, TopicValueError, Topics, TopicsStatus,
@@ -74,6 +73,7 @@ pub use work::{
     WaitForWorkers,
 };
 pub use worker::{Worker, WorkerBuilder};
+pub use workforce::{SubmitError, Workforce};
 
 #[doc(inline)]
 pub use phalanx_base::{
@@ -82,9 +82,9 @@ pub use phalanx_base::{
 };
 #[doc(inline)]
 pub use phalanx_data::{
-    Answer as RecordsAnswer, Copies, DataError, DataNameError, DataProgress, DataServer, DataSet,
-    DepotConfig, DepotError, Engine, Kept as DataKept, Listing as DataListing, ObjectDigest, ObjectInfo,
-    Policy as DataPolicy, PolicyError, Reading as DataReading, RecordServer, RecordSet, Records, SetName,
+    Answer as RecordsAnswer, Copies, DataError, DataNameError, DataProgress, DataServer, DataSet, Engine,
+    Kept as DataKept, Listing as DataListing, ObjectDigest, ObjectInfo, Policy as DataPolicy, PolicyError,
+    Reading as DataReading, RecordServer, RecordSet, Records, ReplicaStoreConfig, ReplicaStoreError, SetName,
     Stamped,
 };
 #[doc(inline)]
@@ -132,12 +132,24 @@ pub use phalanx_topics::{
 };
 #[doc(inline)]
 pub use phalanx_transport::{
-    BindError, ClusterId, Credential, DialError, Login, LoginError, Network, Passport, PassportError,
-    PassportKey, PassportKind, Right, Rights, RightsError, Secret, Secrets, SecretsError, SignedPassport,
-    SystemEntropy, TlsProvider, TokioNetwork, UnknownRight, WireRange, WorkerCredential, WorkerCredentials,
+    BindError, Certificate, CertificateError, CertificateKey, CertificateKind, ClusterId, Credential,
+    DialError, Login, LoginError, Network, OperatorRole, Permissions, PermissionsError, Secret, Secrets,
+    SecretsError, SignedCertificate, SystemEntropy, TlsProvider, TokioNetwork, UnknownRole, WireRange,
+    WorkerCredential, WorkerCredentials,
 };
 
 /// A re-export of serde, whose traits the message types of a job class must implement. An application that
 /// does not depend on serde can put `#[serde(crate = "phalanx::serde")]` below
 /// `#[derive(Serialize, Deserialize)]`.
 pub use serde;
+
+// The names under which these types were released.
+#[doc(no_inline)]
+pub use self::{
+    Certificate as Passport, CertificateChangeError as PassportChangeError,
+    CertificateError as PassportError, CertificateKey as PassportKey, CertificateKind as PassportKind,
+    CertificateStatus as PassportStatus, Certificates as Passports, OperatorRole as Right,
+    Permissions as Rights, PermissionsError as RightsError, ReplicaStoreConfig as DepotConfig,
+    ReplicaStoreError as DepotError, SignedCertificate as SignedPassport, SyncState as Knowledge,
+    UnknownRole as UnknownRight,
+};

@@ -116,7 +116,7 @@ impl Setup {
         match peers.add_to(&mut addresses) {
             Ok(()) if addresses.is_empty() => {}
             Ok(()) => self.discover(StaticPeers::new(addresses)),
-            Err(error) => self.mistake(error),
+            Err(error) => self.record_error(error),
         }
     }
 }
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn each_form_says_the_same() {
+    fn all_input_types_yield_the_same_addresses() {
         let socket = |last: u8| SocketAddr::from(([10, 0, 0, last], 7000));
         let (both, sockets) = (Ok("10.0.0.1:7000 10.0.0.2:7000".to_owned()), vec![socket(1), socket(2)]);
         assert_eq!(given("10.0.0.1:7000, 10.0.0.2"), both);
@@ -154,13 +154,13 @@ mod tests {
     }
 
     #[test]
-    fn a_mistake_has_its_place() {
-        let said = |text: &str| given(text).unwrap_err();
+    fn error_gives_the_position_of_the_invalid_address() {
+        let error_of = |text: &str| given(text).unwrap_err();
         assert_eq!(
-            said("10.0.0.1,\u{a0}10.0.0.2:x"),
+            error_of("10.0.0.1,\u{a0}10.0.0.2:x"),
             "address 2 of the list: \"x\" at byte 20 is not a port: write a number up to 65535"
         );
-        assert!(said("http://10.0.0.1").contains("unknown scheme \"http\" at byte 0"));
+        assert!(error_of("http://10.0.0.1").contains("unknown scheme \"http\" at byte 0"));
         assert!(
             given(["10.0.0.1", "::1"]).unwrap_err().starts_with("address 2 of the list: bad host at byte 0")
         );

@@ -18,19 +18,19 @@ use crate::shared::formation::{FORM_DEADLINE, Formation};
 use crate::worker::Worker;
 
 /// How long a worker without a discovery strategy waits for a control node to connect to it.
-const LINKED_WITHIN: Duration = Duration::from_secs(10);
+const LINK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long discovery may take to find a control node. This is longer than the worker takes to report why the
 /// discovered ones are unreachable.
-const FOUND_WITHIN: Duration = Duration::from_secs(40);
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// How long a worker waits for an owner after reaching a control node. The control nodes of a new cluster
 /// wait for each other first.
-const HOSTED_WITHIN: Duration = FORM_DEADLINE;
+const OWNER_TIMEOUT: Duration = FORM_DEADLINE;
 
 /// How long `wait_ready` waits for an existing error to clear, so that an application that retries in a loop
 /// does not spin.
-const PASSES_WITHIN: Duration = Duration::from_secs(1);
+const ERROR_GRACE: Duration = Duration::from_secs(1);
 
 /// The reason why a node is not ready, and will not be until something changes. Unless it has stopped, the
 /// node keeps running and trying.
@@ -87,7 +87,7 @@ impl Worker {
     /// worker is set to accept no tasks, and immediately if it has stopped. Unless it has stopped, the worker
     /// keeps trying. To wait indefinitely, call this again or use [`wait_for`](Self::wait_for).
     pub async fn wait_ready(&self) -> Result<(), ReadyError> {
-        let told = Told {
+        let readiness = Readiness {
             view: self.node.worker.view(),
             notices: self.node.notices.read(),
             links: self.node.links.clone(),
@@ -96,22 +96,22 @@ impl Worker {
         tokio::select! {
             biased;
             () = self.stopped() => Err(ReadyError::Stopped),
-            outcome = told.ready() => outcome,
+            outcome = readiness.ready() => outcome,
         }
     }
 }
 
 /// The state from which a worker's readiness is determined.
-struct Told {
+struct Readiness {
     view: watch::Receiver<WorkerView>,
     notices: watch::Receiver<Arc<[Notice]>>,
     links: SharedLinks,
     has_strategy: bool,
 }
 
-impl Told {
+impl Readiness {
     /// Whether a reason why the worker is not ready is already known.
-    fn is_hindered(&self) -> bool {
+    fn has_known_error(&self) -> bool {
         let is_unreached = |notice: &Notice| matches!(notice, Notice::Unreached { .. });
         match self.view.borrow().status {
             NodeStatus::Ready => false,
@@ -121,11 +121,11 @@ impl Told {
     }
 
     async fn ready(mut self) -> Result<(), ReadyError> {
-        if self.is_hindered() {
+        if self.has_known_error() {
             let is_ready = self.view.wait_for(|view| view.status == NodeStatus::Ready);
-            drop(timeout(PASSES_WITHIN, is_ready).await);
+            drop(timeout(ERROR_GRACE, is_ready).await);
         }
-        let at_a_loss = at_a_loss(self.has_strategy, &self.links);
+        let timed_out = timeout_error(self.has_strategy, &self.links);
         let is_decided =
             |view: &WorkerView| !matches!(view.status, NodeStatus::Launching | NodeStatus::Connecting);
         tokio::select! {
@@ -135,33 +135,33 @@ impl Told {
                 Ok(status) => Err(ReadyError::AtRest { status }),
                 Err(_) => Err(ReadyError::Stopped),
             },
-            reason = unreached(&mut self.notices) => Err(ReadyError::Unreached { reason }),
-            error = at_a_loss => Err(error),
+            reason = wait_for_unreachable(&mut self.notices) => Err(ReadyError::Unreached { reason }),
+            error = timed_out => Err(error),
         }
     }
 }
 
 /// Waits until a worker should have an owner or a reported reason for having none, and returns the error for
 /// when it has neither.
-async fn at_a_loss(has_strategy: bool, links: &SharedLinks) -> ReadyError {
-    sleep(if has_strategy { FOUND_WITHIN } else { LINKED_WITHIN }).await;
+async fn timeout_error(has_strategy: bool, links: &SharedLinks) -> ReadyError {
+    sleep(if has_strategy { DISCOVERY_TIMEOUT } else { LINK_TIMEOUT }).await;
     if !links.lock().has_any() {
         return ReadyError::NoPeers;
     }
-    sleep(HOSTED_WITHIN).await;
+    sleep(OWNER_TIMEOUT).await;
     ReadyError::NotHosted
 }
 
 /// Waits for the notice that no control node is reachable, and returns its reason.
-async fn unreached(notices: &mut watch::Receiver<Arc<[Notice]>>) -> String {
+async fn wait_for_unreachable(notices: &mut watch::Receiver<Arc<[Notice]>>) -> String {
     let reason = |notices: &Arc<[Notice]>| {
         notices.iter().find_map(|notice| match notice {
             Notice::Unreached { reason, .. } => Some(reason.clone()),
             _ => None,
         })
     };
-    let told = notices.wait_for(|notices| reason(notices).is_some()).await;
-    match told.ok().and_then(|notices| reason(&notices)) {
+    let shown = notices.wait_for(|notices| reason(notices).is_some()).await;
+    match shown.ok().and_then(|notices| reason(&notices)) {
         Some(reason) => reason,
         // The channel closes only when the node stops, which the caller reports.
         None => std::future::pending().await,
@@ -181,15 +181,15 @@ impl Control {
         tokio::select! {
             biased;
             () = self.stopped() => Err(ReadyError::Stopped),
-            outcome = self.serves() => outcome,
+            outcome = self.wait_until_serving() => outcome,
         }
     }
 
-    async fn serves(&self) -> Result<(), ReadyError> {
+    async fn wait_until_serving(&self) -> Result<(), ReadyError> {
         let stopped = |_| ReadyError::Stopped;
         let mut formation = self.formation();
         if matches!(*formation.borrow(), Formation::GaveUp { .. }) {
-            drop(timeout(PASSES_WITHIN, formation.wait_for(|formation| formation.is_formed())).await);
+            drop(timeout(ERROR_GRACE, formation.wait_for(|formation| formation.is_formed())).await);
         }
         let decided = formation.wait_for(|formation| !matches!(formation, Formation::Forming { .. }));
         let formation = *decided.await.map_err(stopped)?;
@@ -214,82 +214,82 @@ mod tests {
     use super::*;
     use crate::link::links::LinkTable;
     use crate::runtime::environment::SystemWallClock;
-    use crate::runtime::notice::NoticeBoard;
+    use crate::runtime::notice::NoticeRegistry;
 
     /// Simulates the state of a worker that is connecting.
-    fn connecting(has_strategy: bool) -> (watch::Sender<WorkerView>, NoticeBoard, Told) {
+    fn connecting(has_strategy: bool) -> (watch::Sender<WorkerView>, NoticeRegistry, Readiness) {
         let view = WorkerView { status: NodeStatus::Connecting, owner: None, tasks: 0, outliving: 0 };
         let (sender, view) = watch::channel(view);
-        let notices = NoticeBoard::default();
+        let notices = NoticeRegistry::default();
         let me = Boot { node: NodeId::new("w").unwrap(), generation: Generation::from_u64(1) };
         let links = SharedLinks::new(LinkTable::new(me, Arc::new(SystemWallClock)));
-        let told = Told { view, notices: notices.read(), links, has_strategy };
-        (sender, notices, told)
+        let readiness = Readiness { view, notices: notices.read(), links, has_strategy };
+        (sender, notices, readiness)
     }
 
     /// Applications may wait for a node in a spawned task.
     #[test]
-    fn the_futures_go_to_other_threads() {
-        fn can_go(_: impl Send) {}
+    fn wait_ready_futures_are_send() {
+        fn assert_send(_: impl Send) {}
         let _ = |control: &Control, worker: &Worker| {
-            can_go(control.wait_ready());
-            can_go(worker.wait_ready());
+            assert_send(control.wait_ready());
+            assert_send(worker.wait_ready());
         };
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_worker_that_knows_no_control_node_says_so() {
-        for (has_strategy, within) in [(false, LINKED_WITHIN), (true, FOUND_WITHIN)] {
-            let (_view, _notices, told) = connecting(has_strategy);
+    async fn worker_without_peers_reports_no_peers() {
+        for (has_strategy, within) in [(false, LINK_TIMEOUT), (true, DISCOVERY_TIMEOUT)] {
+            let (_view, _notices, readiness) = connecting(has_strategy);
             let start = tokio::time::Instant::now();
-            assert_eq!(told.ready().await, Err(ReadyError::NoPeers));
+            assert_eq!(readiness.ready().await, Err(ReadyError::NoPeers));
             assert_eq!(start.elapsed(), within);
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_reason_of_the_notice_is_the_reason_here() {
-        let (_view, notices, told) = connecting(true);
-        notices.put_up(Notice::StoreBehind { since_unix_ms: 1, reason: "the disk is full".to_owned() });
-        let waiting = tokio::spawn(told.ready());
+    async fn unreachable_notice_becomes_the_error() {
+        let (_view, notices, readiness) = connecting(true);
+        notices.set(Notice::StoreBehind { since_unix_ms: 1, reason: "the disk is full".to_owned() });
+        let waiting = tokio::spawn(readiness.ready());
         tokio::time::sleep(Duration::from_secs(12)).await;
         assert!(!waiting.is_finished(), "an unrelated notice must not end the wait");
         let reason = "this worker reaches no control node: a:1: nobody listens there".to_owned();
-        notices.put_up(Notice::Unreached { since_unix_ms: 2, reason: reason.clone() });
+        notices.set(Notice::Unreached { since_unix_ms: 2, reason: reason.clone() });
         let error = waiting.await.unwrap().unwrap_err();
         assert_eq!((error.to_string(), error), (reason.clone(), ReadyError::Unreached { reason }));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_reason_that_stands_has_a_moment_to_pass() {
-        for passes in [false, true] {
-            let (view, notices, told) = connecting(true);
-            notices.put_up(Notice::Unreached { since_unix_ms: 1, reason: "nobody listens".to_owned() });
+    async fn existing_error_gets_a_grace_period_to_clear() {
+        for clears in [false, true] {
+            let (view, notices, readiness) = connecting(true);
+            notices.set(Notice::Unreached { since_unix_ms: 1, reason: "nobody listens".to_owned() });
             let start = tokio::time::Instant::now();
-            let waiting = tokio::spawn(told.ready());
-            tokio::time::sleep(PASSES_WITHIN / 2).await;
+            let waiting = tokio::spawn(readiness.ready());
+            tokio::time::sleep(ERROR_GRACE / 2).await;
             assert!(!waiting.is_finished(), "an application that retries in a loop would spin");
-            if passes {
+            if clears {
                 view.send_modify(|view| view.status = NodeStatus::Ready);
             }
-            assert_eq!(waiting.await.unwrap().is_ok(), passes);
-            assert!(start.elapsed() <= PASSES_WITHIN + Duration::from_millis(1));
+            assert_eq!(waiting.await.unwrap().is_ok(), clears);
+            assert!(start.elapsed() <= ERROR_GRACE + Duration::from_millis(1));
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn it_ends_with_the_first_state_that_stays() {
+    async fn wait_ends_at_the_first_stable_status() {
         for (status, outcome) in [
             (NodeStatus::Ready, Ok(())),
             (NodeStatus::Standby, Err(ReadyError::AtRest { status: NodeStatus::Standby })),
         ] {
-            let (view, _notices, told) = connecting(true);
-            let waiting = tokio::spawn(told.ready());
+            let (view, _notices, readiness) = connecting(true);
+            let waiting = tokio::spawn(readiness.ready());
             view.send_modify(|view| view.status = status);
             assert_eq!(waiting.await.unwrap(), outcome);
         }
-        let (view, _notices, told) = connecting(true);
+        let (view, _notices, readiness) = connecting(true);
         drop(view);
-        assert_eq!(told.ready().await, Err(ReadyError::Stopped));
+        assert_eq!(readiness.ready().await, Err(ReadyError::Stopped));
     }
 }

@@ -14,17 +14,17 @@ use tokio::sync::oneshot;
 
 use crate::config::Config;
 use crate::error::StartError;
-use crate::link::answers::MetricsAnswers;
+use crate::link::certificate::WorkerCertificate;
+use crate::link::host_names::RecordingResolver;
 use crate::link::links::{LinkTable, SharedLinks};
-use crate::link::namesakes::Namesakes;
-use crate::link::naming::Naming;
-use crate::link::own_passport::OwnPassport;
+use crate::link::metrics_handler::MetricsHandler;
+use crate::link::name_conflicts::NameConflicts;
 use crate::runtime::environment::Environment;
-use crate::runtime::notice::NoticeBoard;
+use crate::runtime::notice::NoticeRegistry;
 use crate::runtime::spawn::NodeSpawn;
+use crate::runtime::store_writer::StoreWriter;
 use crate::runtime::stored;
 use crate::runtime::stored_drain::StoredDrain;
-use crate::runtime::storing::Storing;
 
 /// Defines the methods that the control node and worker builders have in common.
 macro_rules! node_builder {
@@ -122,7 +122,7 @@ pub(crate) struct Setup {
     pub(crate) environment: Option<Environment>,
     pub(crate) wire: WireRange,
     pub(crate) tracer: Option<Arc<dyn Tracer>>,
-    mistake: Option<StartError>,
+    error: Option<StartError>,
 }
 
 /// An idle node that has a name, a boot and a bound socket.
@@ -130,10 +130,10 @@ pub(crate) struct Base {
     pub(crate) boot: Boot,
     pub(crate) endpoint: Endpoint,
     pub(crate) links: SharedLinks,
-    pub(crate) namesakes: Namesakes,
+    pub(crate) name_conflicts: NameConflicts,
     pub(crate) spawn: Arc<NodeSpawn>,
-    pub(crate) notices: NoticeBoard,
-    pub(crate) storing: Storing,
+    pub(crate) notices: NoticeRegistry,
+    pub(crate) store_writer: StoreWriter,
     pub(crate) environment: Environment,
     /// The identity that the node presents as a worker.
     pub(crate) identity: WorkerIdentity,
@@ -141,7 +141,7 @@ pub(crate) struct Base {
     pub(crate) tracer: Option<Arc<dyn Tracer>>,
     pub(crate) strategies: Vec<DynDiscover>,
     /// Responds to other nodes' requests for this node's metrics, once they are available.
-    pub(crate) metrics: MetricsAnswers,
+    pub(crate) metrics: MetricsHandler,
     pub(crate) config: Config,
     /// The cluster's name, followed by its ID and the seal that authenticates its control nodes'
     /// announcements.
@@ -165,18 +165,18 @@ impl Setup {
             environment: None,
             wire: WireRange::SUPPORTED,
             tracer: None,
-            mistake: None,
+            error: None,
         }
     }
 
     pub(crate) fn set_id(&mut self, id: &str) {
         match NodeId::new(id) {
             Ok(id) if self.login.as_ref().is_some_and(|login| login.passport().name != id) => {
-                let words = format!("the invitation or certificate was not issued to a worker named {id}");
-                self.mistake(StartError::Runtime(std::io::Error::other(words)));
+                let message = format!("the invitation or certificate was not issued to a worker named {id}");
+                self.record_error(StartError::Runtime(std::io::Error::other(message)));
             }
             Ok(id) => self.id = Some(id),
-            Err(error) => self.mistake(error),
+            Err(error) => self.record_error(error),
         }
     }
 
@@ -186,18 +186,18 @@ impl Setup {
 
     pub(crate) fn note(&mut self, registered: Result<(), RegisterError>) {
         if let Err(error) = registered {
-            self.mistake(error);
+            self.record_error(error);
         }
     }
 
-    pub(crate) fn mistake(&mut self, error: impl Into<StartError>) {
-        self.mistake.get_or_insert(error.into());
+    pub(crate) fn record_error(&mut self, error: impl Into<StartError>) {
+        self.error.get_or_insert(error.into());
     }
 
     /// Chooses the node's name and boot, and binds its socket.
     pub(crate) async fn prepare(self, role: Role) -> Result<Base, StartError> {
-        if let Some(mistake) = self.mistake {
-            return Err(mistake);
+        if let Some(error) = self.error {
+            return Err(error);
         }
         if !self.credential.may_be(role) {
             return Err(StartError::Role { role });
@@ -208,14 +208,16 @@ impl Setup {
             Some(environment) => environment,
             None => Environment::real().map_err(StartError::Runtime)?,
         };
-        let (spawn, notices) = (Arc::new(NodeSpawn::new(environment.spawn.clone())), NoticeBoard::default());
-        let storing = Storing::new(&environment, spawn.clone(), notices.clone());
-        let begin = |login| OwnPassport::begin(login, &self.credential, &storing, &environment);
-        let passport = self.login.map(begin).transpose()?;
-        let (boot, previous) = boot(self.id, &environment, &storing).await?;
+        let (spawn, notices) =
+            (Arc::new(NodeSpawn::new(environment.spawn.clone())), NoticeRegistry::default());
+        let store_writer = StoreWriter::new(&environment, spawn.clone(), notices.clone());
+        let begin = |login| WorkerCertificate::load(login, &self.credential, &store_writer, &environment);
+        let certificate = self.login.map(begin).transpose()?;
+        let (boot, previous) = boot(self.id, &environment, &store_writer).await?;
         let wall_clock = environment.wall_clock.clone();
         let links = SharedLinks::new(LinkTable::new(boot.clone(), wall_clock.clone()));
-        let namesakes = Namesakes::new(boot.node.clone(), notices.clone(), wall_clock, spawn.clone());
+        let name_conflicts =
+            NameConflicts::new(boot.node.clone(), notices.clone(), wall_clock, spawn.clone());
         let seal = self.credential.seal(&self.cluster).map_err(BindError::from)?;
         let cluster_id = ClusterId::derive(&self.cluster, &self.credential).map_err(BindError::from)?;
         let mut config = self.config.endpoint;
@@ -225,24 +227,24 @@ impl Setup {
         }
         let local = LocalNode { cluster: self.cluster.clone(), boot: boot.clone(), role };
         let bind = Bind { wire: self.wire, config, local, previous, credential: self.credential, listen };
-        let for_socket = Environment { spawn: spawn.of_socket(), ..environment.clone() };
+        let for_socket = Environment { spawn: spawn.for_socket(), ..environment.clone() };
         let endpoint = bind.run(for_socket, links.clone()).await?;
-        let resolver = Naming::new(environment.resolver.clone(), endpoint.host_names());
+        let resolver = RecordingResolver::new(environment.resolver.clone(), endpoint.host_names());
         let environment = Environment { resolver, ..environment };
-        let (mut classes, mut jobs, metrics) = (self.jobs.names(), self.jobs, MetricsAnswers::default());
-        let is_present = self.wire == WireRange::SUPPORTED;
-        classes.extend(is_present.then(|| jobs.answer_metrics(metrics.clone())));
-        classes.extend(passport.map(|passport| jobs.answer_passports(passport)));
+        let (mut classes, mut jobs, metrics) = (self.jobs.names(), self.jobs, MetricsHandler::default());
+        let is_current_version = self.wire == WireRange::SUPPORTED;
+        classes.extend(is_current_version.then(|| jobs.answer_metrics(metrics.clone())));
+        classes.extend(certificate.map(|certificate| jobs.answer_passports(certificate)));
         let mut identity = WorkerIdentity { boot: boot.clone(), role, labels: self.labels, classes };
-        restore_drain(&environment, &storing, &mut identity, &mut jobs)?;
+        restore_drain(&environment, &store_writer, &mut identity, &mut jobs)?;
         Ok(Base {
             boot,
             endpoint,
             links,
-            namesakes,
+            name_conflicts,
             spawn,
             notices,
-            storing,
+            store_writer,
             environment,
             identity,
             jobs,
@@ -260,14 +262,14 @@ impl Setup {
 /// Enables persistent drains if the store is durable, and labels the node as drained if a drain is stored.
 fn restore_drain(
     environment: &Environment,
-    storing: &Storing,
+    store_writer: &StoreWriter,
     identity: &mut WorkerIdentity,
     jobs: &mut JobHandlers,
 ) -> Result<(), StartError> {
     if !environment.store.is_durable() {
         return Ok(());
     }
-    let drain = StoredDrain::load(environment.store.as_ref(), storing.clone(), &identity.boot.node)?;
+    let drain = StoredDrain::load(environment.store.as_ref(), store_writer.clone(), &identity.boot.node)?;
     if drain.is_drained() {
         tracing::info!("this node is drained and accepts no tasks until you run `phalanx node ready`");
         // If the label does not fit, the node still starts in standby.
@@ -327,7 +329,7 @@ impl Base {
 async fn boot(
     given: Option<NodeId>,
     environment: &Environment,
-    storing: &Storing,
+    store_writer: &StoreWriter,
 ) -> Result<(Boot, Option<Generation>), StartError> {
     let store = environment.store.as_ref();
     let node = match given {
@@ -336,7 +338,7 @@ async fn boot(
             Some(Ok(name)) => NodeId::new(&name)?,
             _ => {
                 let id = NodeId::from_bits(environment.entropy.bits128());
-                storing.keep(stored::NODE_ID, id.as_str().as_bytes().to_vec());
+                store_writer.put(stored::NODE_ID, id.as_str().as_bytes().to_vec());
                 id
             }
         },
@@ -354,8 +356,8 @@ async fn boot(
     let generation =
         Generation::next(environment.wall_clock.unix_ms(), last.map(Generation::from_u64), random);
     for name in [stored::GENERATION, stored::BOOT] {
-        storing.keep(name, generation.as_u64().to_le_bytes().to_vec());
+        store_writer.put(name, generation.as_u64().to_le_bytes().to_vec());
     }
-    storing.attempted().await;
+    store_writer.wait_idle().await;
     Ok((Boot { node, generation }, previous))
 }

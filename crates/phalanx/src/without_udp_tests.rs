@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 use crate::{Config, Control, Environment, Nothing, Secret, StaticPeers, SystemEntropy, Worker};
 
 /// A timeout that is long enough for any step on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The real network, except that all datagrams are dropped.
 #[derive(Debug)]
@@ -26,7 +26,7 @@ struct WithoutUdp;
 
 impl Network for WithoutUdp {
     fn bind(&self, listen: SocketAddr) -> io::Result<Arc<dyn UdpSocket>> {
-        Ok(Arc::new(Wall(TokioNetwork.bind(listen)?)))
+        Ok(Arc::new(BlackholeSocket(TokioNetwork.bind(listen)?)))
     }
 
     fn tcp(&self) -> Option<Arc<dyn Tcp>> {
@@ -35,9 +35,9 @@ impl Network for WithoutUdp {
 }
 
 #[derive(Debug)]
-struct Wall(Arc<dyn UdpSocket>);
+struct BlackholeSocket(Arc<dyn UdpSocket>);
 
-impl UdpSocket for Wall {
+impl UdpSocket for BlackholeSocket {
     fn try_send(&self, _: &Transmit<'_>) -> io::Result<()> {
         Ok(())
     }
@@ -79,9 +79,9 @@ impl JobClass for Gauge {
     type Error = String;
 }
 
-struct Gauger;
+struct GaugeHandler;
 
-impl JobHandler<Gauge> for Gauger {
+impl JobHandler<Gauge> for GaugeHandler {
     async fn request(&self, _: RequestContext, text: String) -> Result<String, String> {
         Ok(text)
     }
@@ -98,9 +98,9 @@ impl JobHandler<Gauge> for Gauger {
     }
 }
 
-struct Heard(mpsc::Sender<u64>);
+struct EventForwarder(mpsc::Sender<u64>);
 
-impl EventHandler<Gauge> for Heard {
+impl EventHandler<Gauge> for EventForwarder {
     type State = ();
 
     async fn event(&self, _: &EventContext, _: &mut (), bytes: u64) {
@@ -116,16 +116,16 @@ fn environment() -> Environment {
 
 /// Checks requests, transfers and events in a cluster of two control nodes and a worker that accepts only the
 /// given TCP transport.
-async fn everything_passes_over(transport: TransportKind) {
+async fn assert_cluster_works_over(transport: TransportKind) {
     let mut config = Config::local();
     config.endpoint.listen_tls = transport == TransportKind::Tls;
     config.endpoint.listen_websocket = transport == TransportKind::WebSocket;
     let secret = Secret::generate(&SystemEntropy::new());
-    let (sender, mut heard) = mpsc::channel(16);
+    let (sender, mut events) = mpsc::channel(16);
     let control = async |name, peers: Vec<SocketAddr>| {
         let builder =
             Control::builder("walled", &secret).id(name).listen("127.0.0.1:0").config(config.clone());
-        let builder = builder.environment(environment()).events::<Gauge>(Heard(sender.clone()));
+        let builder = builder.environment(environment()).events::<Gauge>(EventForwarder(sender.clone()));
         builder.discover(StaticPeers::new(peers)).expected_controls(2).start().await.unwrap()
     };
     let first = control("c0", Vec::new()).await;
@@ -135,12 +135,12 @@ async fn everything_passes_over(transport: TransportKind) {
             sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(PATIENCE, formed).await.expect("the cluster should form");
+    timeout(TIMEOUT, formed).await.expect("the cluster should form");
     let worker = Worker::builder("walled", secret.worker_credential()).id("w").listen("127.0.0.1:0");
-    let worker = worker.environment(environment()).job::<Gauge>(Gauger).config(config.clone());
+    let worker = worker.environment(environment()).job::<Gauge>(GaugeHandler).config(config.clone());
     let peers = StaticPeers::new([first.local_addr(), second.local_addr()]);
     let worker = worker.discover(peers).start().await.unwrap();
-    timeout(PATIENCE, worker.wait_for(NodeStatus::Ready)).await.expect("the worker should get an owner");
+    timeout(TIMEOUT, worker.wait_for(NodeStatus::Ready)).await.expect("the worker should get an owner");
 
     for node in [&first, &second] {
         let handle = node.worker(worker.id());
@@ -148,10 +148,10 @@ async fn everything_passes_over(transport: TransportKind) {
         let task = handle.start::<Gauge>(5_000_000).await.unwrap();
         let bytes = vec![7_u8; 5_000_000];
         let receipt =
-            timeout(PATIENCE, task.send_bytes(bytes)).await.expect("the transfer should finish").unwrap();
+            timeout(TIMEOUT, task.send_bytes(bytes)).await.expect("the transfer should finish").unwrap();
         assert_eq!(receipt.bytes, 5_000_000);
-        assert_eq!(timeout(PATIENCE, task.output()).await.expect("the task should finish"), Ok(5_000_000));
-        assert_eq!(timeout(PATIENCE, heard.recv()).await.expect("the event should arrive"), Some(5_000_000));
+        assert_eq!(timeout(TIMEOUT, task.output()).await.expect("the task should finish"), Ok(5_000_000));
+        assert_eq!(timeout(TIMEOUT, events.recv()).await.expect("the event should arrive"), Some(5_000_000));
     }
     worker.shutdown().await;
     second.shutdown().await;
@@ -160,10 +160,10 @@ async fn everything_passes_over(transport: TransportKind) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_without_udp_works_over_tls() {
-    everything_passes_over(TransportKind::Tls).await;
+    assert_cluster_works_over(TransportKind::Tls).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_without_udp_and_tls_works_over_websocket() {
-    everything_passes_over(TransportKind::WebSocket).await;
+    assert_cluster_works_over(TransportKind::WebSocket).await;
 }

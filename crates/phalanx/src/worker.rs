@@ -9,20 +9,20 @@ use phalanx_jobs::{Operation, OperationReply, Spawn, StopProgress, WorkerService
 use phalanx_transport::{Credential, Login};
 use tokio::sync::watch;
 
-use crate::breakdown;
 use crate::error::StartError;
 use crate::event::event_log::EventLog;
 use crate::event::events::{ClusterEvents, record_worker};
 use crate::link::news::News;
 use crate::metrics::NodeMetrics;
+use crate::panic_shutdown;
+use crate::peering::connectivity::ConnectivityReporter;
 use crate::peering::dial::{WorkerDial, WorkerPeers};
 use crate::peering::discovery::Discovery;
 use crate::peering::mesh::DiscoveryView;
 use crate::peering::node::{Node, Running, SHUTDOWN_GRACE};
 use crate::peering::operator_counts::OperatorCounts;
-use crate::peering::unreached::Unreached;
-use crate::runtime::ending::Part;
 use crate::runtime::notice::Notice;
+use crate::runtime::shutdown::ShutdownStage;
 use crate::setup::{Setup, node_builder};
 use crate::topics::{Remote, RemoteParts, WorkerTopics};
 
@@ -110,7 +110,7 @@ impl Worker {
     /// Returns this node's metrics, for monitoring systems such as Prometheus.
     #[must_use]
     pub fn metrics(&self) -> NodeMetrics {
-        NodeMetrics::of_worker(&self.node, self.discovery.clone())
+        NodeMetrics::for_worker(&self.node, self.discovery.clone())
     }
 
     /// Returns the counters that an operator server updates for [`metrics`](Self::metrics).
@@ -223,7 +223,7 @@ impl Worker {
         self.node.spawn.panic().cloned()
     }
 
-    fn end_when_broken(&self) {
+    fn shut_down_on_panic(&self) {
         let (node, panicked) = (Arc::downgrade(&self.node), self.node.spawn.panicked());
         let (log, discovery, topics) = (self.log.clone(), self.discovery.clone(), self.topics.clone());
         let has_strategy = self.has_strategy;
@@ -232,7 +232,7 @@ impl Worker {
             // If all handles were dropped, the worker has already stopped.
             let Some(node) = node.upgrade() else { return };
             let worker = Self { node: node.clone(), log, discovery, has_strategy, topics };
-            breakdown::end(node, worker.shutdown()).await;
+            panic_shutdown::shut_down(node, worker.shutdown()).await;
         }));
     }
 
@@ -244,8 +244,8 @@ impl Worker {
     pub async fn shutdown(&self) {
         let me = &self.node.boot.node;
         let grace = self.node.begin_shutdown().await;
-        Part::Tasks.ends_after(me, grace, self.node.end_tasks(grace)).await;
-        Part::Topics.ends(me, self.topics.end()).await;
+        ShutdownStage::Tasks.run_with_grace(me, grace, self.node.end_tasks(grace)).await;
+        ShutdownStage::Topics.run(me, self.topics.end()).await;
         self.node.stop().await;
     }
 }
@@ -254,8 +254,8 @@ impl Node {
     /// Asks each task to stop within its own grace period, and returns the longest of these.
     pub(crate) async fn begin_shutdown(&self) -> Duration {
         let mut longest = SHUTDOWN_GRACE;
-        let told = async { longest = self.worker.stop_tasks_gracefully(SHUTDOWN_GRACE).await };
-        Part::Tasks.ends(&self.boot.node, told).await;
+        let request_stop = async { longest = self.worker.stop_tasks_gracefully(SHUTDOWN_GRACE).await };
+        ShutdownStage::Tasks.run(&self.boot.node, request_stop).await;
         longest
     }
 }
@@ -297,17 +297,20 @@ impl WorkerBuilder {
     pub async fn start(self) -> Result<Worker, StartError> {
         let base = self.setup.prepare(Role::Worker).await?;
         let has_strategy = !base.strategies.is_empty();
-        let dial = WorkerDial::new(&base.environment, base.storing.clone());
+        let dial = WorkerDial::new(&base.environment, base.store_writer.clone());
         let (connected, is_connected) = watch::channel(false);
         let (discovery, found) =
             Discovery::new(base.strategies.clone(), base.discover_context(), is_connected);
-        let unreached =
-            Unreached::new(Role::Worker, base.notices.clone(), base.environment.wall_clock.clone());
+        let unreached = ConnectivityReporter::new(
+            Role::Worker,
+            base.notices.clone(),
+            base.environment.wall_clock.clone(),
+        );
         let peers = WorkerPeers::new(
             found,
             connected,
             &base.environment,
-            base.storing.clone(),
+            base.store_writer.clone(),
             dial.dials(),
             unreached,
         );
@@ -317,7 +320,7 @@ impl WorkerBuilder {
             Role::Worker,
             log.clone(),
             base.links.clone(),
-            base.namesakes.clone(),
+            base.name_conflicts.clone(),
         );
         let settings = WorkerSettings {
             identity: base.identity,
@@ -334,11 +337,11 @@ impl WorkerBuilder {
             worker: worker.clone(),
             control: None,
             links: base.links,
-            namesakes: base.namesakes,
+            name_conflicts: base.name_conflicts,
             news,
             spawn: base.spawn,
             notices: base.notices,
-            storing: base.storing,
+            storing: base.store_writer,
             operator_counts: Arc::default(),
         });
         dial.set_node(&node);
@@ -350,8 +353,8 @@ impl WorkerBuilder {
         node.spawn.spawn(Box::pin(peers.feed(worker)));
         let topics = start_topics(self.topics, &node);
         let worker = Worker { node: Arc::new(Running(node)), log, discovery, has_strategy, topics };
-        worker.metrics().answer(&base.metrics);
-        worker.end_when_broken();
+        worker.metrics().serve(&base.metrics);
+        worker.shut_down_on_panic();
         Ok(worker)
     }
 }

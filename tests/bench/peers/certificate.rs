@@ -22,8 +22,8 @@ pub(super) struct Identity {
 impl Identity {
     /// Generates a new key and a self-signed certificate.
     pub(super) fn new() -> Result<Self, Failure> {
-        let made = rcgen::generate_simple_self_signed([SERVER_NAME.to_owned()])?;
-        Ok(Self { certificate: made.cert.pem(), key: made.signing_key.serialize_pem() })
+        let generated = rcgen::generate_simple_self_signed([SERVER_NAME.to_owned()])?;
+        Ok(Self { certificate: generated.cert.pem(), key: generated.signing_key.serialize_pem() })
     }
 
     /// Returns the line that a server prints when it is ready: its address and its hex-encoded certificate.
@@ -44,7 +44,7 @@ impl Identity {
 }
 
 /// Parses a server's greeting into its address and PEM certificate.
-pub(super) fn greeted(greeting: &str) -> Result<(SocketAddr, String), Failure> {
+pub(super) fn parse_greeting(greeting: &str) -> Result<(SocketAddr, String), Failure> {
     let (address, digits) = greeting.split_once(' ').ok_or("the server's greeting has no certificate")?;
     let bytes: Result<Vec<u8>, _> = (0..digits.len() / 2)
         .map(|at| u8::from_str_radix(digits.get(2 * at..2 * at + 2).unwrap_or_default(), 16))

@@ -16,10 +16,10 @@ use tonic::transport::{Channel, Endpoint};
 use tonic_prost::ProstCodec;
 
 use crate::Failure;
-use crate::client::{Caller, Client, say, take_orders};
-use crate::helper::{Helper, Silent, free_address};
+use crate::client::{Caller, Client, reply, serve_orders};
+use crate::helper::{ExternalServer, Helper, free_address};
 use crate::install::program;
-use crate::order::{Figures, Order};
+use crate::order::{Measurement, Order};
 
 const MEMBERS: usize = 3;
 
@@ -29,12 +29,12 @@ const LEADER_MAX: Duration = Duration::from_secs(20);
 /// A running etcd cluster and the client process that writes to it.
 pub(crate) struct Etcd {
     client: Helper,
-    _members: Vec<Silent>,
+    _members: Vec<ExternalServer>,
 }
 
 impl Etcd {
     /// Starts the members and the client. Each member gets a data directory in `parent`.
-    pub(crate) fn start(below: &Path) -> Result<Self, Failure> {
+    pub(crate) fn start(parent: &Path) -> Result<Self, Failure> {
         let server = program("etcd").ok_or("etcd is not installed")?;
         let addresses = || (0..MEMBERS).map(|_| free_address()).collect::<Result<Vec<_>, _>>();
         let (clients, peers) = (addresses()?, addresses()?);
@@ -44,10 +44,10 @@ impl Etcd {
             let name = format!("member-{number}");
             let (client_url, peer_url) = (format!("http://{client}"), format!("http://{peer}"));
             let mut command = Command::new(&server);
-            command.args(["--name", &name, "--data-dir"]).arg(below.join(&name));
+            command.args(["--name", &name, "--data-dir"]).arg(parent.join(&name));
             command.args(["--listen-client-urls", &client_url, "--advertise-client-urls", &client_url]);
             command.args(["--listen-peer-urls", &peer_url, "--initial-advertise-peer-urls", &peer_url]);
-            Silent::start(command.args(["--initial-cluster", &cluster.join(",")]))
+            ExternalServer::start(command.args(["--initial-cluster", &cluster.join(",")]))
         });
         let _members = started.collect::<Result<Vec<_>, _>>()?;
         let clients: Vec<String> = clients.iter().map(SocketAddr::to_string).collect();
@@ -55,8 +55,8 @@ impl Etcd {
     }
 
     /// Runs an order in the client process.
-    pub(crate) fn measure(&mut self, order: &Order) -> Result<Figures, Failure> {
-        self.client.ask(order)
+    pub(crate) fn measure(&mut self, order: &Order) -> Result<Measurement, Failure> {
+        self.client.execute(order)
     }
 }
 
@@ -94,7 +94,7 @@ struct StatusResponse {
     leader: u64,
 }
 
-async fn ask_by<Q, A>(
+async fn unary_call<Q, A>(
     channel: &mut tonic::client::Grpc<Channel>,
     path: &'static str,
     request: Q,
@@ -109,10 +109,10 @@ where
 }
 
 /// Runs the client process. `addresses` is a comma-separated list of all members.
-pub(super) async fn ask(addresses: &str) -> Result<(), Failure> {
+pub(super) async fn run_client(addresses: &str) -> Result<(), Failure> {
     let leader = leader(addresses).await?;
-    say("ready")?;
-    take_orders(Writers { leader, next: Arc::default() }).await
+    reply("ready")?;
+    serve_orders(Writers { leader, next: Arc::default() }).await
 }
 
 /// Waits until a member reports that it is the leader, and returns its endpoint. Other members would only
@@ -124,7 +124,7 @@ async fn leader(addresses: &str) -> Result<Endpoint, Failure> {
             let endpoint = Channel::from_shared(format!("http://{address}"))?.tcp_nodelay(true);
             let Ok(channel) = endpoint.connect().await else { continue };
             let mut channel = tonic::client::Grpc::new(channel);
-            let status = ask_by(&mut channel, "/etcdserverpb.Maintenance/Status", StatusRequest {}).await;
+            let status = unary_call(&mut channel, "/etcdserverpb.Maintenance/Status", StatusRequest {}).await;
             let Ok(StatusResponse { header: Some(header), leader }) = status else { continue };
             if leader != 0 && leader == header.member {
                 return Ok(endpoint);
@@ -164,7 +164,7 @@ impl Caller for Writer {
     async fn call(&mut self, value: Bytes) -> Result<(), Failure> {
         let key = format!("records/{:016}", self.next.fetch_add(1, Ordering::Relaxed)).into();
         let request = PutRequest { key, value };
-        let answer: PutResponse = ask_by(&mut self.channel, "/etcdserverpb.KV/Put", request).await?;
+        let answer: PutResponse = unary_call(&mut self.channel, "/etcdserverpb.KV/Put", request).await?;
         if answer.header.is_some_and(|header| header.revision > 0) {
             Ok(())
         } else {

@@ -17,8 +17,8 @@ mod tls;
 mod tonic;
 
 pub(crate) use etcd::Etcd;
-pub(crate) use group::{MEMBERS, Side, is_apart, without_udp};
-pub(crate) use mqtt::{Broker, Clients, Serving};
+pub(crate) use group::{MEMBERS, Side, is_isolated, without_udp};
+pub(crate) use mqtt::{Broker, Clients, RunningBroker};
 pub(crate) use ours::{Cluster, Fleet, Runner, Stores};
 pub(crate) use pair::{Pair, Peer};
 
@@ -28,35 +28,35 @@ use phalanx::Config;
 use crate::Failure;
 
 /// Runs a client or server. `arguments` are the role's name followed by its own arguments.
-pub(crate) async fn become_role(arguments: &[String]) -> Result<(), Failure> {
-    let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    match words.as_slice() {
-        ["control", rest @ ..] => ours::control(rest, Config::default(), Callers::Beside).await,
-        ["control-over-udp", rest @ ..] => ours::control(rest, ours::over_udp(), Callers::Beside).await,
+pub(crate) async fn run_role(arguments: &[String]) -> Result<(), Failure> {
+    let args: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    match args.as_slice() {
+        ["control", rest @ ..] => ours::control(rest, Config::default(), Callers::Framework).await,
+        ["control-over-udp", rest @ ..] => ours::control(rest, ours::over_udp(), Callers::Framework).await,
         ["control-elsewhere", rest @ ..] => ours::control(rest, Config::default(), Callers::Elsewhere).await,
-        ["control-passing", rest @ ..] => ours::control(rest, Config::default(), Callers::Passing).await,
-        ["control-calm", rest @ ..] => ours::control(rest, ours::calm(), Callers::Beside).await,
+        ["control-passing", rest @ ..] => ours::control(rest, Config::default(), Callers::Delegating).await,
+        ["control-calm", rest @ ..] => ours::control(rest, ours::slow_heartbeats(), Callers::Framework).await,
         ["worker", rest @ ..] => ours::worker(rest).await,
         ["runner", rest @ ..] => ours::runner(rest).await,
         ["store", rest @ ..] => ours::store(rest).await,
         ["workers", rest @ ..] => ours::workers(rest, Config::default()).await,
-        ["workers-calm", rest @ ..] => ours::workers(rest, ours::calm()).await,
+        ["workers-calm", rest @ ..] => ours::workers(rest, ours::slow_heartbeats()).await,
         ["broker", rest @ ..] => ours::broker(rest).await,
         ["mqtt-clients", rest @ ..] => mqtt::clients(rest).await,
         ["members"] => group::members().await,
         ["serf-agents"] => group::agents().await,
         ["tcp-server"] => tcp::serve().await,
-        ["tcp-client", address] => tcp::ask(address).await,
+        ["tcp-client", address] => tcp::run_client(address).await,
         ["tls-server"] => tls::serve().await,
-        ["tls-client", greeting] => tls::ask(greeting).await,
+        ["tls-client", greeting] => tls::run_client(greeting).await,
         ["quinn-server"] => quinn_echo::serve().await,
-        ["quinn-frames-client", greeting] => quinn_frames::ask(greeting).await,
-        ["quinn-streams-client", greeting] => quinn_streams::ask(greeting).await,
+        ["quinn-frames-client", greeting] => quinn_frames::run_client(greeting).await,
+        ["quinn-streams-client", greeting] => quinn_streams::run_client(greeting).await,
         ["tonic-server"] => tonic::serve().await,
-        ["tonic-client", greeting] => tonic::ask(greeting).await,
-        ["etcd-client", addresses] => etcd::ask(addresses).await,
+        ["tonic-client", greeting] => tonic::run_client(greeting).await,
+        ["etcd-client", addresses] => etcd::run_client(addresses).await,
         ["nats-responder", address] => nats::serve(address).await,
-        ["nats-client", address] => nats::ask(address).await,
-        _ => Err(format!("unknown role {words:?}").into()),
+        ["nats-client", address] => nats::run_client(address).await,
+        _ => Err(format!("unknown role {args:?}").into()),
     }
 }

@@ -7,8 +7,8 @@ use futures_util::StreamExt;
 
 use super::pair::Pair;
 use crate::Failure;
-use crate::client::{Caller, Client, input_ends, say, take_orders};
-use crate::helper::{Helper, Silent, free_address};
+use crate::client::{Caller, Client, reply, serve_orders, wait_for_stdin_eof};
+use crate::helper::{ExternalServer, Helper, free_address};
 use crate::install::program;
 
 /// The NATS subject of the requests.
@@ -20,7 +20,7 @@ pub(super) fn start() -> Result<Pair, Failure> {
     let address = free_address()?;
     let port = address.port().to_string();
     let mut command = Command::new(server);
-    let between = Silent::start_listening(command.args(["-a", "127.0.0.1", "-p", &port]), address)?;
+    let between = ExternalServer::start_listening(command.args(["-a", "127.0.0.1", "-p", &port]), address)?;
     let address = address.to_string();
     let responder = Helper::role("nats-responder", &[&address])?;
     let client = Helper::role("nats-client", &[&address])?;
@@ -32,7 +32,7 @@ pub(super) async fn serve(address: &str) -> Result<(), Failure> {
     let client = async_nats::connect(address).await?;
     let mut requests = client.subscribe(SUBJECT).await?;
     client.flush().await?;
-    say("ready")?;
+    reply("ready")?;
     tokio::spawn(async move {
         while let Some(request) = requests.next().await {
             if let Some(reply) = request.reply {
@@ -41,14 +41,14 @@ pub(super) async fn serve(address: &str) -> Result<(), Failure> {
         }
         Ok::<(), Failure>(())
     });
-    input_ends().await
+    wait_for_stdin_eof().await
 }
 
 /// Runs the client, which executes orders.
-pub(super) async fn ask(address: &str) -> Result<(), Failure> {
+pub(super) async fn run_client(address: &str) -> Result<(), Failure> {
     let client = async_nats::connect(address).await?;
-    say("ready")?;
-    take_orders(Requests(client)).await
+    reply("ready")?;
+    serve_orders(Requests(client)).await
 }
 
 #[derive(Clone)]

@@ -4,8 +4,8 @@ use std::fmt;
 
 use super::{Cluster, erlang, nats};
 use crate::Failure;
-use crate::helper::{Helper, Silent};
-use crate::order::{Figures, Order};
+use crate::helper::{ExternalServer, Helper};
+use crate::order::{Measurement, Order};
 
 /// A system under test: a Phalanx configuration or a baseline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -17,7 +17,7 @@ pub(crate) enum Peer {
     /// Phalanx with callers on the application's own runtime.
     OursElsewhere,
     /// Phalanx with a handler that waits for another task.
-    OursPassing,
+    OursDelegating,
     /// TCP with one connection per caller.
     Tcp,
     /// TLS over TCP with one connection per caller.
@@ -37,7 +37,7 @@ pub(crate) enum Peer {
 impl fmt::Display for Peer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Ours | Self::OursOverUdp | Self::OursPassing => "ours",
+            Self::Ours | Self::OursOverUdp | Self::OursDelegating => "ours",
             Self::OursElsewhere => "elsewhere",
             Self::Tcp => "tcp",
             Self::Tls => "tls",
@@ -57,13 +57,13 @@ pub(crate) struct Pair {
     /// The process that responds to requests.
     server: Helper,
     /// A third process that the system needs: the NATS server or Erlang's port mapper.
-    _between: Option<Silent>,
+    _auxiliary: Option<ExternalServer>,
 }
 
 impl Pair {
     /// Starts the client and the server, and waits until both are ready.
     pub(crate) fn start(peer: Peer) -> Result<Self, Failure> {
-        let of_roles = |server: &str, client: &str| -> Result<Self, Failure> {
+        let start_roles = |server: &str, client: &str| -> Result<Self, Failure> {
             let server = Helper::role(server, &[])?;
             let client = Helper::role(client, &[&server.greeting])?;
             Ok(Self::new(client, server, None))
@@ -72,26 +72,26 @@ impl Pair {
             Peer::Ours => Cluster::start(1, None).map(Cluster::into_pair),
             Peer::OursOverUdp => Cluster::start_as("control-over-udp", 1, None).map(Cluster::into_pair),
             Peer::OursElsewhere => Cluster::start_as("control-elsewhere", 1, None).map(Cluster::into_pair),
-            Peer::OursPassing => Cluster::start_as("control-passing", 1, None).map(Cluster::into_pair),
-            Peer::Tcp => of_roles("tcp-server", "tcp-client"),
-            Peer::Tls => of_roles("tls-server", "tls-client"),
-            Peer::Quinn => of_roles("quinn-server", "quinn-frames-client"),
-            Peer::QuinnStreams => of_roles("quinn-server", "quinn-streams-client"),
-            Peer::Tonic => of_roles("tonic-server", "tonic-client"),
+            Peer::OursDelegating => Cluster::start_as("control-passing", 1, None).map(Cluster::into_pair),
+            Peer::Tcp => start_roles("tcp-server", "tcp-client"),
+            Peer::Tls => start_roles("tls-server", "tls-client"),
+            Peer::Quinn => start_roles("quinn-server", "quinn-frames-client"),
+            Peer::QuinnStreams => start_roles("quinn-server", "quinn-streams-client"),
+            Peer::Tonic => start_roles("tonic-server", "tonic-client"),
             Peer::Nats => nats::start(),
             Peer::Erpc => erlang::start(),
         }
     }
 
-    pub(super) fn new(client: Helper, server: Helper, between: Option<Silent>) -> Self {
-        Self { client, server, _between: between }
+    pub(super) fn new(client: Helper, server: Helper, auxiliary: Option<ExternalServer>) -> Self {
+        Self { client, server, _auxiliary: auxiliary }
     }
 
     /// Runs an order in the client. The reported CPU time includes the client and the server.
-    pub(crate) fn measure(&mut self, order: &Order) -> Result<Figures, Failure> {
+    pub(crate) fn measure(&mut self, order: &Order) -> Result<Measurement, Failure> {
         let before_us = self.cpu_us();
-        let figures = self.client.ask(order)?;
-        Ok(Figures { cpu_us: self.cpu_us() - before_us, ..figures })
+        let figures = self.client.execute(order)?;
+        Ok(Measurement { cpu_us: self.cpu_us() - before_us, ..figures })
     }
 
     fn cpu_us(&self) -> f64 {

@@ -7,9 +7,9 @@ use bytes::{Buf, BytesMut};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{ClientConfig, Connection, Endpoint, RecvStream, SendStream, ServerConfig};
 
-use super::certificate::{self, Identity, SERVER_NAME, greeted};
+use super::certificate::{self, Identity, SERVER_NAME, parse_greeting};
 use crate::Failure;
-use crate::client::{input_ends, say};
+use crate::client::{reply, wait_for_stdin_eof};
 use crate::content::CHUNK_BYTES;
 
 /// The first byte of a stream that carries framed requests. The next two constants mark the other stream
@@ -22,7 +22,7 @@ pub(super) const BULK: u8 = b'b';
 const REQUEST_BYTES_MAX: usize = 1 << 20;
 
 /// The size of a frame header: the payload length and the request ID.
-pub(super) const HEAD_BYTES: usize = 8;
+pub(super) const HEADER_BYTES: usize = 8;
 
 /// Runs the QUIC echo server.
 pub(super) async fn serve() -> Result<(), Failure> {
@@ -30,7 +30,7 @@ pub(super) async fn serve() -> Result<(), Failure> {
     let tls = QuicServerConfig::try_from(identity.server()?)?;
     let address = SocketAddr::from(([127, 0, 0, 1], 0));
     let endpoint = Endpoint::server(ServerConfig::with_crypto(Arc::new(tls)), address)?;
-    say(&identity.greeting(endpoint.local_addr()?))?;
+    reply(&identity.greeting(endpoint.local_addr()?))?;
     let accepting = endpoint.clone();
     tokio::spawn(async move {
         while let Some(incoming) = accepting.accept().await {
@@ -43,7 +43,7 @@ pub(super) async fn serve() -> Result<(), Failure> {
             });
         }
     });
-    input_ends().await
+    wait_for_stdin_eof().await
 }
 
 async fn answer(sender: SendStream, mut receiver: RecvStream) -> Result<(), Failure> {
@@ -52,11 +52,11 @@ async fn answer(sender: SendStream, mut receiver: RecvStream) -> Result<(), Fail
     match kind[0] {
         FRAMES => echo_frames(sender, receiver).await,
         BULK => receive(sender, receiver).await,
-        _ => echo_whole(sender, receiver).await,
+        _ => echo_one(sender, receiver).await,
     }
 }
 
-async fn echo_whole(mut sender: SendStream, mut receiver: RecvStream) -> Result<(), Failure> {
+async fn echo_one(mut sender: SendStream, mut receiver: RecvStream) -> Result<(), Failure> {
     let request = receiver.read_to_end(REQUEST_BYTES_MAX).await?;
     sender.write_all(&request).await?;
     Ok(sender.finish()?)
@@ -64,25 +64,25 @@ async fn echo_whole(mut sender: SendStream, mut receiver: RecvStream) -> Result<
 
 /// Echoes frames. All complete frames received so far are sent back in one write.
 async fn echo_frames(mut sender: SendStream, mut receiver: RecvStream) -> Result<(), Failure> {
-    let mut come = BytesMut::new();
+    let mut buffer = BytesMut::new();
     while let Some(chunk) = receiver.read_chunk(CHUNK_BYTES, true).await? {
-        come.extend_from_slice(&chunk.bytes);
-        let mut whole = 0;
-        while let Some(length) = frame_bytes(&come[whole..]) {
-            whole += length;
+        buffer.extend_from_slice(&chunk.bytes);
+        let mut complete = 0;
+        while let Some(length) = frame_bytes(&buffer[complete..]) {
+            complete += length;
         }
-        if whole > 0 {
-            sender.write_chunk(come.split_to(whole).freeze()).await?;
+        if complete > 0 {
+            sender.write_chunk(buffer.split_to(complete).freeze()).await?;
         }
     }
     Ok(())
 }
 
 /// Returns the size of the first frame including its header, or `None` if the frame is incomplete.
-pub(super) fn frame_bytes(come: &[u8]) -> Option<usize> {
-    let mut head = come.get(..HEAD_BYTES)?;
-    let length = usize::try_from(head.get_u32()).ok()? + HEAD_BYTES;
-    (come.len() >= length).then_some(length)
+pub(super) fn frame_bytes(buffer: &[u8]) -> Option<usize> {
+    let mut head = buffer.get(..HEADER_BYTES)?;
+    let length = usize::try_from(head.get_u32()).ok()? + HEADER_BYTES;
+    (buffer.len() >= length).then_some(length)
 }
 
 /// Receives a bulk transfer and responds with its hash.
@@ -104,7 +104,7 @@ pub(super) struct Dialler {
 impl Dialler {
     /// Creates the endpoint from the server's greeting.
     pub(super) fn new(greeting: &str) -> Result<Self, Failure> {
-        let (address, pem) = greeted(greeting)?;
+        let (address, pem) = parse_greeting(greeting)?;
         let tls = QuicClientConfig::try_from(certificate::client(&pem)?)?;
         let mut endpoint = Endpoint::client(SocketAddr::from(([127, 0, 0, 1], 0)))?;
         endpoint.set_default_client_config(ClientConfig::new(Arc::new(tls)));

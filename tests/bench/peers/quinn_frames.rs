@@ -12,14 +12,14 @@ use quinn::{Connection, RecvStream, SendStream};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::quinn_echo::{BULK, Dialler, FRAMES, HEAD_BYTES, frame_bytes};
+use super::quinn_echo::{BULK, Dialler, FRAMES, HEADER_BYTES, frame_bytes};
 use crate::Failure;
-use crate::client::{Caller, Client, each_millisecond, say, take_orders};
-use crate::content::{CHUNK_BYTES, Content, Pace};
-use crate::order::{Figures, Order};
+use crate::client::{Caller, Client, each_millisecond, reply, serve_orders};
+use crate::content::{CHUNK_BYTES, Content, RateLimiter};
+use crate::order::{Measurement, Order};
 
 /// The capacity of the request queue, which is also the maximum number of requests per write.
-const REQUESTS_WAITING_MAX: usize = 256;
+const QUEUE_CAPACITY: usize = 256;
 
 /// The size of the requests sent during a bulk transfer.
 const CALL_BYTES: usize = 64;
@@ -28,13 +28,13 @@ const CALL_BYTES: usize = 64;
 const CONNECTING_MAX: usize = 32;
 
 /// Runs the client, which executes orders.
-pub(super) async fn ask(greeting: &str) -> Result<(), Failure> {
+pub(super) async fn run_client(greeting: &str) -> Result<(), Failure> {
     let dialler = Dialler::new(greeting)?;
     let (calls, bulk) = (dialler.connect().await?, dialler.connect().await?);
     let frames = Frames::open(&calls).await?;
-    say("ready")?;
+    reply("ready")?;
     let greeting = greeting.to_owned();
-    take_orders(Connections { greeting, frames, bulk, content: Content::new() }).await
+    serve_orders(Connections { greeting, frames, bulk, content: Content::new() }).await
 }
 
 #[derive(Clone)]
@@ -48,7 +48,7 @@ struct Connections {
 impl Connections {
     /// Opens `count` connections, each from its own endpoint, and makes one request on each. All stay open
     /// until the last response arrives.
-    async fn connect_each(&self, count: usize) -> Result<Figures, Failure> {
+    async fn connect_each(&self, count: usize) -> Result<Measurement, Failure> {
         let begin = Instant::now();
         let connecting = stream::iter(0..count).map(async |_| {
             let dialler = Dialler::new(&self.greeting)?;
@@ -59,15 +59,15 @@ impl Connections {
         });
         let connected: Vec<_> = connecting.buffer_unordered(CONNECTING_MAX).try_collect().await?;
         let seconds = begin.elapsed().as_secs_f64();
-        Ok(Figures { calls: connected.len() as f64, seconds, ..Figures::default() })
+        Ok(Measurement { calls: connected.len() as f64, seconds, ..Measurement::default() })
     }
 
     /// Sends and hashes `chunks`, and measures the time until the server confirms the hash.
     async fn send(
         &self,
         chunks: impl Iterator<Item = Bytes> + Send,
-        mut pace: Option<Pace>,
-    ) -> Result<Figures, Failure> {
+        mut pace: Option<RateLimiter>,
+    ) -> Result<Measurement, Failure> {
         let (mut sender, mut receiver) = self.bulk.open_bi().await?;
         sender.write_all(&[BULK]).await?;
         let (begin, mut hasher, mut bytes) = (Instant::now(), blake3::Hasher::new(), 0);
@@ -83,22 +83,26 @@ impl Connections {
         if receiver.read_to_end(32).await? != hasher.finalize().as_bytes() {
             return Err("the server's hash differs from the client's".into());
         }
-        Ok(Figures { bytes: bytes as f64, seconds: begin.elapsed().as_secs_f64(), ..Figures::default() })
+        Ok(Measurement {
+            bytes: bytes as f64,
+            seconds: begin.elapsed().as_secs_f64(),
+            ..Measurement::default()
+        })
     }
 
-    async fn beside(
+    async fn calls_during_bulk(
         &self,
         bytes: u64,
         bytes_per_second: u64,
         duration: Duration,
-    ) -> Result<Figures, Failure> {
+    ) -> Result<Measurement, Failure> {
         let me = self.clone();
         let sending = tokio::spawn(async move {
-            me.send(me.content.chunks(bytes), Some(Pace::new(bytes_per_second))).await
+            me.send(me.content.chunks(bytes), Some(RateLimiter::new(bytes_per_second))).await
         });
         let calls = each_millisecond(self, self.frames.clone(), CALL_BYTES, duration).await;
         let bulk = sending.await??;
-        Ok(Figures { bytes: bulk.bytes, seconds: bulk.seconds, ..calls })
+        Ok(Measurement { bytes: bulk.bytes, seconds: bulk.seconds, ..calls })
     }
 }
 
@@ -109,11 +113,11 @@ impl Client for Connections {
         Ok(vec![self.frames.clone(); count])
     }
 
-    async fn more(&self, order: &Order) -> Result<Figures, Failure> {
+    async fn execute(&self, order: &Order) -> Result<Measurement, Failure> {
         match order {
             Order::Bulk { bytes } => self.send(self.content.chunks(*bytes), None).await,
-            Order::Beside { bytes, bytes_per_second, duration_ms } => {
-                self.beside(*bytes, *bytes_per_second, Duration::from_millis(*duration_ms)).await
+            Order::CallsDuringBulk { bytes, bytes_per_second, duration_ms } => {
+                self.calls_during_bulk(*bytes, *bytes_per_second, Duration::from_millis(*duration_ms)).await
             }
             Order::Attach { count, .. } => self.connect_each(*count).await,
             _ => Err(format!("this client does not support the order `{order}`").into()),
@@ -136,7 +140,7 @@ impl Frames {
     async fn open(connection: &Connection) -> Result<Self, Failure> {
         let (mut sender, receiver) = connection.open_bi().await?;
         sender.write_all(&[FRAMES]).await?;
-        let (requests, to_write) = mpsc::channel(REQUESTS_WAITING_MAX);
+        let (requests, to_write) = mpsc::channel(QUEUE_CAPACITY);
         let waiting = Waiting::default();
         tokio::spawn(write(sender, to_write));
         tokio::spawn(read(receiver, waiting.clone()));
@@ -157,7 +161,7 @@ impl Caller for Frames {
 /// Sends queued requests, batching all that are available into one write.
 async fn write(mut sender: SendStream, mut to_write: mpsc::Receiver<(u32, Bytes)>) -> Result<(), Failure> {
     let (mut requests, mut buffer) = (Vec::new(), BytesMut::new());
-    while to_write.recv_many(&mut requests, REQUESTS_WAITING_MAX).await > 0 {
+    while to_write.recv_many(&mut requests, QUEUE_CAPACITY).await > 0 {
         for (number, payload) in requests.drain(..) {
             buffer.put_u32(u32::try_from(payload.len())?);
             buffer.put_u32(number);
@@ -170,14 +174,14 @@ async fn write(mut sender: SendStream, mut to_write: mpsc::Receiver<(u32, Bytes)
 
 /// Reads responses and delivers each to its caller.
 async fn read(mut receiver: RecvStream, waiting: Waiting) -> Result<(), Failure> {
-    let mut come = BytesMut::new();
+    let mut buffer = BytesMut::new();
     while let Some(chunk) = receiver.read_chunk(CHUNK_BYTES, true).await? {
-        come.extend_from_slice(&chunk.bytes);
+        buffer.extend_from_slice(&chunk.bytes);
         let mut waiting = waiting.lock().unwrap_or_else(PoisonError::into_inner);
-        while let Some(length) = frame_bytes(&come) {
-            let mut frame = come.split_to(length).freeze();
-            let number = frame.slice(4..HEAD_BYTES).get_u32();
-            frame.advance(HEAD_BYTES);
+        while let Some(length) = frame_bytes(&buffer) {
+            let mut frame = buffer.split_to(length).freeze();
+            let number = frame.slice(4..HEADER_BYTES).get_u32();
+            frame.advance(HEADER_BYTES);
             if let Some(answer) = waiting.remove(&number) {
                 // The caller may have been cancelled.
                 let _ = answer.send(frame);

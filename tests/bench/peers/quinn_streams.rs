@@ -5,13 +5,13 @@ use quinn::Connection;
 
 use super::quinn_echo::{Dialler, ONE_REQUEST};
 use crate::Failure;
-use crate::client::{Caller, Client, say, take_orders};
+use crate::client::{Caller, Client, reply, serve_orders};
 
 /// Runs the client, which executes orders.
-pub(super) async fn ask(greeting: &str) -> Result<(), Failure> {
+pub(super) async fn run_client(greeting: &str) -> Result<(), Failure> {
     let connection = Dialler::new(greeting)?.connect().await?;
-    say("ready")?;
-    take_orders(Streams(connection)).await
+    reply("ready")?;
+    serve_orders(Streams(connection)).await
 }
 
 #[derive(Clone)]

@@ -4,12 +4,12 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::stream_echo::{StreamCaller, echo};
 use crate::Failure;
-use crate::client::{Client, input_ends, say, take_orders};
+use crate::client::{Client, reply, serve_orders, wait_for_stdin_eof};
 
 /// Runs the TCP echo server.
 pub(super) async fn serve() -> Result<(), Failure> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
-    say(&listener.local_addr()?.to_string())?;
+    reply(&listener.local_addr()?.to_string())?;
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             tokio::spawn(async move {
@@ -18,13 +18,13 @@ pub(super) async fn serve() -> Result<(), Failure> {
             });
         }
     });
-    input_ends().await
+    wait_for_stdin_eof().await
 }
 
 /// Runs the client, which executes orders.
-pub(super) async fn ask(address: &str) -> Result<(), Failure> {
-    say("ready")?;
-    take_orders(Connections(address.to_owned())).await
+pub(super) async fn run_client(address: &str) -> Result<(), Failure> {
+    reply("ready")?;
+    serve_orders(Connections(address.to_owned())).await
 }
 
 struct Connections(String);

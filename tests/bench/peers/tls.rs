@@ -9,12 +9,12 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::Instant;
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 
-use super::certificate::{self, Identity, SERVER_NAME, greeted};
+use super::certificate::{self, Identity, SERVER_NAME, parse_greeting};
 use super::stream_echo::{StreamCaller, echo};
 use crate::Failure;
-use crate::client::{Client, input_ends, say, take_orders};
+use crate::client::{Client, reply, serve_orders, wait_for_stdin_eof};
 use crate::content::{CHUNK_BYTES, Content};
-use crate::order::{Figures, Order};
+use crate::order::{Measurement, Order};
 
 /// The first byte of a connection that carries calls. `BULK` marks a bulk transfer.
 const CALLS: u8 = b'c';
@@ -25,7 +25,7 @@ pub(super) async fn serve() -> Result<(), Failure> {
     let identity = Identity::new()?;
     let acceptor = TlsAcceptor::from(Arc::new(identity.server()?));
     let listener = TcpListener::bind("127.0.0.1:0").await?;
-    say(&identity.greeting(listener.local_addr()?))?;
+    reply(&identity.greeting(listener.local_addr()?))?;
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             let acceptor = acceptor.clone();
@@ -39,7 +39,7 @@ pub(super) async fn serve() -> Result<(), Failure> {
             });
         }
     });
-    input_ends().await
+    wait_for_stdin_eof().await
 }
 
 /// Receives a bulk transfer and responds with its hash.
@@ -60,11 +60,11 @@ async fn receive(mut stream: server::TlsStream<TcpStream>) -> Result<(), Failure
 }
 
 /// Runs the client, which executes orders.
-pub(super) async fn ask(greeting: &str) -> Result<(), Failure> {
-    let (address, pem) = greeted(greeting)?;
+pub(super) async fn run_client(greeting: &str) -> Result<(), Failure> {
+    let (address, pem) = parse_greeting(greeting)?;
     let connector = TlsConnector::from(Arc::new(certificate::client(&pem)?));
-    say("ready")?;
-    take_orders(Connections { address, connector, content: Content::new() }).await
+    reply("ready")?;
+    serve_orders(Connections { address, connector, content: Content::new() }).await
 }
 
 struct Connections {
@@ -82,7 +82,7 @@ impl Connections {
         Ok(stream)
     }
 
-    async fn bulk(&self, bytes: u64) -> Result<Figures, Failure> {
+    async fn bulk(&self, bytes: u64) -> Result<Measurement, Failure> {
         let mut stream = self.connect(BULK).await?;
         stream.write_u64(bytes).await?;
         stream.flush().await?;
@@ -97,7 +97,11 @@ impl Connections {
         if *hasher.finalize().as_bytes() != theirs {
             return Err("the server's hash differs from the client's".into());
         }
-        Ok(Figures { bytes: bytes as f64, seconds: begin.elapsed().as_secs_f64(), ..Figures::default() })
+        Ok(Measurement {
+            bytes: bytes as f64,
+            seconds: begin.elapsed().as_secs_f64(),
+            ..Measurement::default()
+        })
     }
 }
 
@@ -112,7 +116,7 @@ impl Client for Connections {
         Ok(callers)
     }
 
-    async fn more(&self, order: &Order) -> Result<Figures, Failure> {
+    async fn execute(&self, order: &Order) -> Result<Measurement, Failure> {
         match order {
             Order::Bulk { bytes } => self.bulk(*bytes).await,
             _ => Err(format!("this client does not support the order `{order}`").into()),

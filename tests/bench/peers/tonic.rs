@@ -14,9 +14,9 @@ use tonic::transport::{Certificate, Channel, ClientTlsConfig, Server, ServerTlsC
 use tonic::{Request, Response, Status};
 use tonic_prost::ProstCodec;
 
-use super::certificate::{Identity, SERVER_NAME, greeted};
+use super::certificate::{Identity, SERVER_NAME, parse_greeting};
 use crate::Failure;
-use crate::client::{Caller, Client, input_ends, say, take_orders};
+use crate::client::{Caller, Client, reply, serve_orders, wait_for_stdin_eof};
 
 /// The path of the only RPC method.
 const PATH: &str = "/bench.Echo/Call";
@@ -70,25 +70,25 @@ impl Service<http::Request<Body>> for EchoServer {
 pub(super) async fn serve() -> Result<(), Failure> {
     let identity = Identity::new()?;
     let listener = TcpListener::bind("127.0.0.1:0").await?;
-    say(&identity.greeting(listener.local_addr()?))?;
+    reply(&identity.greeting(listener.local_addr()?))?;
     let pem = tonic::transport::Identity::from_pem(&identity.certificate, &identity.key);
     let server = Server::builder().tls_config(ServerTlsConfig::new().identity(pem))?;
     let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
     tokio::select! {
         biased;
-        ended = input_ends() => ended,
+        ended = wait_for_stdin_eof() => ended,
         served = server.serve_with_incoming(EchoServer, incoming) => Ok(served?),
     }
 }
 
 /// Runs the client, which executes orders.
-pub(super) async fn ask(greeting: &str) -> Result<(), Failure> {
-    let (address, pem) = greeted(greeting)?;
+pub(super) async fn run_client(greeting: &str) -> Result<(), Failure> {
+    let (address, pem) = parse_greeting(greeting)?;
     let trust = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(pem)).domain_name(SERVER_NAME);
     let endpoint = Channel::from_shared(format!("https://{address}"))?.tls_config(trust)?.tcp_nodelay(true);
     let channel = endpoint.connect().await?;
-    say("ready")?;
-    take_orders(Stub(tonic::client::Grpc::new(channel))).await
+    reply("ready")?;
+    serve_orders(Stub(tonic::client::Grpc::new(channel))).await
 }
 
 #[derive(Clone)]

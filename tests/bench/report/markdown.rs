@@ -11,7 +11,7 @@ pub(crate) fn markdown(rows: &[Row]) -> String {
         "| row | ours | peer | peer's | unit | ratio | least–most | bar | holds | notes |\n|---|--:|---|--:|---|--:|---|--:|---|---|\n",
     );
     for row in rows {
-        let told = |value: Option<f64>| value.map_or("–".to_owned(), rounded);
+        let cell = |value: Option<f64>| value.map_or("–".to_owned(), rounded);
         let verdict = match (row.bar, row.holds) {
             (Bar::Reported, true) => "",
             (_, true) => "yes",
@@ -24,11 +24,11 @@ pub(crate) fn markdown(rows: &[Row]) -> String {
             text,
             "| `{}` | {} | {} | {} | {} | {} | {spread} | {} | {verdict} | {} |",
             row.name,
-            told(row.ours),
+            cell(row.ours),
             row.peer,
-            told(row.peer_value),
+            cell(row.peer_value),
             row.unit,
-            told(row.ratio),
+            cell(row.ratio),
             row.bar,
             row.notes.join("; ").replace('|', "/").replace('\n', " ")
         );

@@ -2,18 +2,18 @@
 
 mod bar;
 mod markdown;
-mod middle;
+mod median;
 mod plot;
+mod rerun;
 mod row;
-mod settling;
 
 pub(crate) use bar::Bar;
 pub(crate) use markdown::markdown;
-pub(crate) use middle::median;
+pub(crate) use median::median;
 pub(crate) use plot::plot;
+pub(crate) use rerun::measure_with_rerun;
 pub(crate) use row::{Row, Unit};
 use serde::Serialize;
-pub(crate) use settling::settled;
 
 /// The results of a benchmark run.
 #[derive(Debug, Default, Serialize)]

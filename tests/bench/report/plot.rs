@@ -51,8 +51,8 @@ pub(crate) fn plot(rows: &[Row]) -> String {
 
 /// Returns the horizontal position of a ratio.
 fn x(ratio: f64) -> f64 {
-    let part = (ratio.clamp(FLOOR, CEILING) / FLOOR).log10() / (CEILING / FLOOR).log10();
-    LEFT + part * (WIDTH - LEFT - RIGHT)
+    let fraction = (ratio.clamp(FLOOR, CEILING) / FLOOR).log10() / (CEILING / FLOOR).log10();
+    LEFT + fraction * (WIDTH - LEFT - RIGHT)
 }
 
 fn draw(picture: &mut String, y: f64, row: &Row, ratio: f64) {

@@ -5,7 +5,7 @@ use std::fmt;
 use serde::{Serialize, Serializer};
 
 use super::bar::Bar;
-use super::middle::median;
+use super::median::median;
 
 /// The unit of a row's values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -149,7 +149,7 @@ impl Row {
     }
 
     /// Creates a row without a baseline from Phalanx's value in each round.
-    pub(crate) fn alone(name: &str, unit: Unit, bar: Bar, rounds: &[f64]) -> Self {
+    pub(crate) fn absolute(name: &str, unit: Unit, bar: Bar, rounds: &[f64]) -> Self {
         let mut row = Self::new(name, "", unit, bar);
         row.rounds = rounds.len();
         row.ours = median(rounds.iter().copied());
@@ -172,14 +172,14 @@ impl Row {
     }
 
     /// Marks the row as missing its target if `reason` is given, and adds the reason as a note.
-    pub(crate) fn spoilt(mut self, why: Option<String>) -> Self {
-        self.holds &= why.is_none();
-        self.notes.extend(why);
+    pub(crate) fn invalidate(mut self, reason: Option<String>) -> Self {
+        self.holds &= reason.is_none();
+        self.notes.extend(reason);
         self
     }
 
     /// Adds a note to the row.
-    pub(crate) fn noting(mut self, note: impl Into<String>) -> Self {
+    pub(crate) fn with_note(mut self, note: impl Into<String>) -> Self {
         self.notes.push(note.into());
         self
     }
@@ -197,15 +197,15 @@ pub(crate) fn rounded(value: f64) -> String {
 
 impl fmt::Display for Row {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let told = |value: Option<f64>| value.map_or("-".to_owned(), rounded);
+        let display = |value: Option<f64>| value.map_or("-".to_owned(), rounded);
         let verdict = match (self.bar, self.holds) {
             (Bar::Reported, true) => "reported",
             (_, true) => "holds",
             (_, false) => "DOES NOT HOLD",
         };
-        write!(f, "{}: {} {}", self.name, told(self.ours), self.unit)?;
+        write!(f, "{}: {} {}", self.name, display(self.ours), self.unit)?;
         if !self.peer.is_empty() {
-            write!(f, ", {} {}, ratio {}", self.peer, told(self.peer_value), told(self.ratio))?;
+            write!(f, ", {} {}, ratio {}", self.peer, display(self.peer_value), display(self.ratio))?;
         }
         write!(f, ", bar {}: {verdict}", self.bar)?;
         for note in &self.notes {

@@ -1,8 +1,8 @@
 //! The throughput of a 1 GiB transfer from memory to memory, verified by a hash at both ends.
 
-use super::rounds::{beside, each};
+use super::rounds::{compare, per_round};
 use crate::arguments::Arguments;
-use crate::order::{Figures, Order};
+use crate::order::{Measurement, Order};
 use crate::peers::Peer;
 use crate::report::{Bar, Row, Unit};
 
@@ -20,13 +20,17 @@ pub(super) fn bulk_1gib(arguments: &Arguments) -> Vec<Row> {
         .into_iter()
         .filter(|(_, _, name)| arguments.wants(name))
         .map(|(pair, bar, name)| {
-            let (told, unit) = (pair.1.to_string(), Unit::MebibytesPerSecond);
+            let (baseline, unit) = (pair.1.to_string(), Unit::MebibytesPerSecond);
             let (warm_up, order) = (Order::Bulk { bytes: WARM_UP_BYTES }, Order::Bulk { bytes: BYTES });
-            match beside(pair, arguments.rounds, &warm_up, &order) {
-                Ok(rounds) => {
-                    Row::compared(&name, &told, unit, bar, &each(&rounds, Figures::mebibytes_per_second))
-                }
-                Err(error) => Row::missing(&name, &told, unit, bar, &error.to_string()),
+            match compare(pair, arguments.rounds, &warm_up, &order) {
+                Ok(rounds) => Row::compared(
+                    &name,
+                    &baseline,
+                    unit,
+                    bar,
+                    &per_round(&rounds, Measurement::mebibytes_per_second),
+                ),
+                Err(error) => Row::missing(&name, &baseline, unit, bar, &error.to_string()),
             }
         })
         .collect()

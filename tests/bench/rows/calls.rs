@@ -1,8 +1,8 @@
 //! The throughput, latency and CPU cost of requests.
 
-use super::rounds::{beside, each};
+use super::rounds::{compare, per_round};
 use crate::arguments::Arguments;
-use crate::order::{Figures, Order};
+use crate::order::{Measurement, Order};
 use crate::peers::Peer;
 use crate::report::{Bar, Row, Unit};
 
@@ -29,16 +29,16 @@ const PEERS: [Peer; 8] = [
 ];
 
 /// A call workload and the value that its rows report.
-struct Kind {
+struct Workload {
     name: &'static str,
     concurrency: usize,
     bytes: usize,
     unit: Unit,
-    figure: fn(&Figures) -> f64,
+    figure: fn(&Measurement) -> f64,
     bar: fn(Peer) -> Bar,
 }
 
-impl Kind {
+impl Workload {
     fn measure(&self, arguments: &Arguments, peers: &[Peer]) -> Vec<Row> {
         let peers = peers.iter().map(|peer| (*peer, format!("{}/{peer}", self.name)));
         let wanted = peers.filter(|(_, name)| arguments.wants(name));
@@ -48,10 +48,10 @@ impl Kind {
     fn row(&self, name: &str, peer: Peer, rounds: usize) -> Row {
         let Self { concurrency, bytes, unit, figure, bar, .. } = *self;
         let order = |duration_ms| Order::Calls { concurrency, bytes, duration_ms };
-        let (bar, told) = (bar(peer), peer.to_string());
-        match beside((Peer::Ours, peer), rounds, &order(WARM_UP_MS), &order(ROUND_MS)) {
-            Ok(rounds) => Row::compared(name, &told, unit, bar, &each(&rounds, figure)),
-            Err(error) => Row::missing(name, &told, unit, bar, &error.to_string()),
+        let (bar, baseline) = (bar(peer), peer.to_string());
+        match compare((Peer::Ours, peer), rounds, &order(WARM_UP_MS), &order(ROUND_MS)) {
+            Ok(rounds) => Row::compared(name, &baseline, unit, bar, &per_round(&rounds, figure)),
+            Err(error) => Row::missing(name, &baseline, unit, bar, &error.to_string()),
         }
     }
 }
@@ -66,8 +66,8 @@ pub(super) fn calls_64(arguments: &Arguments) -> Vec<Row> {
         Peer::Quinn => Bar::RatioMin(0.6),
         _ => Bar::Reported,
     };
-    let (unit, figure) = (Unit::CallsPerSecond, Figures::rate);
-    let kind = Kind { name: "calls_64", concurrency: CONCURRENCY, bytes: SMALL_BYTES, unit, figure, bar };
+    let (unit, figure) = (Unit::CallsPerSecond, Measurement::rate);
+    let kind = Workload { name: "calls_64", concurrency: CONCURRENCY, bytes: SMALL_BYTES, unit, figure, bar };
     kind.measure(arguments, &PEERS)
 }
 
@@ -78,15 +78,16 @@ pub(super) fn calls_1(arguments: &Arguments) -> Vec<Row> {
         Peer::Erpc => Bar::RatioMax(1.0),
         _ => Bar::Reported,
     };
-    let (unit, figure) = (Unit::Microseconds, |figures: &Figures| figures.p50_us);
-    Kind { name: "calls_1", concurrency: 1, bytes: SMALL_BYTES, unit, figure, bar }.measure(arguments, &PEERS)
+    let (unit, figure) = (Unit::Microseconds, |figures: &Measurement| figures.p50_us);
+    Workload { name: "calls_1", concurrency: 1, bytes: SMALL_BYTES, unit, figure, bar }
+        .measure(arguments, &PEERS)
 }
 
 /// Measures throughput with 64 callers and 4 KiB requests.
 pub(super) fn calls_4k(arguments: &Arguments) -> Vec<Row> {
-    let (unit, figure) = (Unit::CallsPerSecond, Figures::rate);
+    let (unit, figure) = (Unit::CallsPerSecond, Measurement::rate);
     let bar = |_| Bar::Reported;
-    let kind = Kind { name: "calls_4k", concurrency: CONCURRENCY, bytes: 4 << 10, unit, figure, bar };
+    let kind = Workload { name: "calls_4k", concurrency: CONCURRENCY, bytes: 4 << 10, unit, figure, bar };
     kind.measure(arguments, &PEERS)
 }
 
@@ -95,9 +96,9 @@ pub(super) fn handlers(arguments: &Arguments) -> Vec<Row> {
     let order = |duration_ms| Order::Calls { concurrency: CONCURRENCY, bytes: SMALL_BYTES, duration_ms };
     let (name, peer, unit, bar) = ("handlers", "at once", Unit::CallsPerSecond, Bar::RatioMin(0.7));
     let rounds =
-        beside((Peer::OursPassing, Peer::Ours), arguments.rounds, &order(WARM_UP_MS), &order(ROUND_MS));
+        compare((Peer::OursDelegating, Peer::Ours), arguments.rounds, &order(WARM_UP_MS), &order(ROUND_MS));
     vec![match rounds {
-        Ok(rounds) => Row::compared(name, peer, unit, bar, &each(&rounds, Figures::rate)),
+        Ok(rounds) => Row::compared(name, peer, unit, bar, &per_round(&rounds, Measurement::rate)),
         Err(error) => Row::missing(name, peer, unit, bar, &error.to_string()),
     }]
 }
@@ -105,7 +106,8 @@ pub(super) fn handlers(arguments: &Arguments) -> Vec<Row> {
 /// Measures the CPU time per call, for client and server together.
 pub(super) fn calls_cpu(arguments: &Arguments) -> Vec<Row> {
     let bar = |_| Bar::RatioMax(2.0);
-    let (unit, figure) = (Unit::CpuMicrosecondsPerCall, Figures::cpu_us_per_call);
-    let kind = Kind { name: "calls_cpu", concurrency: CONCURRENCY, bytes: SMALL_BYTES, unit, figure, bar };
+    let (unit, figure) = (Unit::CpuMicrosecondsPerCall, Measurement::cpu_us_per_call);
+    let kind =
+        Workload { name: "calls_cpu", concurrency: CONCURRENCY, bytes: SMALL_BYTES, unit, figure, bar };
     kind.measure(arguments, &[Peer::Quinn])
 }

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use crate::Failure;
 use crate::arguments::Arguments;
-use crate::order::{Figures, Order};
+use crate::order::{Measurement, Order};
 use crate::peers::Fleet;
 use crate::report::{Bar, Row, Unit};
 
@@ -24,7 +24,7 @@ const BUSY: usize = 100;
 const SETTLE: Duration = Duration::from_secs(30);
 
 /// How long to measure the idle cluster: four heartbeats per worker.
-const REST: Duration = Duration::from_secs(20);
+const IDLE: Duration = Duration::from_secs(20);
 
 /// How long to call the workers in the undisturbed cluster. `CHANGED_MS` is the duration while a control node
 /// is killed or joins.
@@ -41,7 +41,7 @@ pub(super) fn workers_10k(_: &Arguments) -> Vec<Row> {
     ];
     match measure() {
         Ok(values) => std::iter::zip(kinds, values)
-            .map(|((name, unit, bar), value)| Row::alone(name, unit, bar, &[value]))
+            .map(|((name, unit, bar), value)| Row::absolute(name, unit, bar, &[value]))
             .collect(),
         Err(error) => kinds
             .iter()
@@ -57,7 +57,7 @@ fn measure() -> Result<[f64; 4], Failure> {
     sleep(SETTLE);
     let memory_kb = (fleet.memory_bytes() - memory_before) / WORKERS as f64 / 1e3;
     let (begin, cpu_before) = (Instant::now(), fleet.cpu_us());
-    sleep(REST);
+    sleep(IDLE);
     let rest_percent = (fleet.cpu_us() - cpu_before) / begin.elapsed().as_secs_f64() / 1e4;
     let reattach_ms = fleet.reattach(REATTACHING)?.seconds * 1e3;
     Ok([ready_ms, memory_kb, rest_percent, reattach_ms])
@@ -66,17 +66,17 @@ fn measure() -> Result<[f64; 4], Failure> {
 /// Measures failover after one of four control nodes is killed.
 pub(super) fn kill_control(_: &Arguments) -> Vec<Row> {
     let disturbed = disturb(CONTROLS, |fleet| fleet.kill(CONTROLS - 1));
-    let slowest = |name, found: fn(&Disturbed) -> Figures, ms_max| {
+    let slowest = |name, found: fn(&Disturbed) -> Measurement, ms_max| {
         let (unit, bar) = (Unit::Milliseconds, Bar::ValueMax(ms_max));
         match disturbed.as_ref().map(found) {
-            Ok(Figures { failed, calls, .. }) if failed > 0.0 => {
+            Ok(Measurement { failed, calls, .. }) if failed > 0.0 => {
                 Row::missing(name, "", unit, bar, &format!("{failed} of {} calls failed", calls + failed))
             }
-            Ok(found) => Row::alone(name, unit, bar, &[found.max_us / 1e3]),
+            Ok(found) => Row::absolute(name, unit, bar, &[found.max_us / 1e3]),
             Err(error) => Row::missing(name, "", unit, bar, &error.to_string()),
         }
     };
-    let any = slowest("kill_control/any_worker", |disturbed| disturbed.found, 7_000.0);
+    let any = slowest("kill_control/any_worker", |disturbed| disturbed.during, 7_000.0);
     let busy = slowest("kill_control/busy_worker", |disturbed| disturbed.busy, 3_000.0);
     let served = ("kill_control/served", Bar::ValueMax(30_000.0));
     let mut rows = rows(served, ("kill_control/quiet_p99", Bar::Reported), disturbed);
@@ -98,13 +98,14 @@ fn rows(
 ) -> Vec<Row> {
     let (change_unit, p99_unit) = (Unit::Milliseconds, Unit::Microseconds);
     match measured {
-        Ok(Disturbed { change_ms, quiet, found, .. }) => {
-            let (calls, slowest_ms) = (found.calls + found.failed, found.max_us / 1e3);
+        Ok(Disturbed { change_ms, quiet, during, .. }) => {
+            let (calls, slowest_ms) = (during.calls + during.failed, during.max_us / 1e3);
             let note =
-                format!("{} of {calls} calls failed; the slowest took {slowest_ms:.0} ms", found.failed);
+                format!("{} of {calls} calls failed; the slowest took {slowest_ms:.0} ms", during.failed);
             vec![
-                Row::alone(change, change_unit, change_bar, &[change_ms]),
-                Row::compared(p99, "quiet", p99_unit, p99_bar, &[(found.p99_us, quiet.p99_us)]).noting(note),
+                Row::absolute(change, change_unit, change_bar, &[change_ms]),
+                Row::compared(p99, "quiet", p99_unit, p99_bar, &[(during.p99_us, quiet.p99_us)])
+                    .with_note(note),
             ]
         }
         Err(error) => vec![
@@ -118,10 +119,10 @@ struct Disturbed {
     change_ms: f64,
     /// Calls that cycle through all workers before the change. `during` has the same from one second before
     /// the change on.
-    quiet: Figures,
-    found: Figures,
+    quiet: Measurement,
+    during: Measurement,
     /// Calls that cycle through [`BUSY`] workers, reaching each every 100 ms.
-    busy: Figures,
+    busy: Measurement,
 }
 
 fn disturb(
@@ -132,12 +133,12 @@ fn disturb(
     fleet.attach(WORKERS)?;
     sleep(SETTLE);
     let sweep = |duration_ms| Order::Sweep { workers: WORKERS, duration_ms };
-    fleet.controls[1].tell(&Order::Sweep { workers: BUSY, duration_ms: 2 * QUIET_MS + CHANGED_MS })?;
-    fleet.controls[0].ask(&sweep(QUIET_MS))?;
-    let quiet = fleet.controls[0].ask(&sweep(QUIET_MS))?;
-    fleet.controls[0].tell(&sweep(CHANGED_MS))?;
+    fleet.controls[1].send(&Order::Sweep { workers: BUSY, duration_ms: 2 * QUIET_MS + CHANGED_MS })?;
+    fleet.controls[0].execute(&sweep(QUIET_MS))?;
+    let quiet = fleet.controls[0].execute(&sweep(QUIET_MS))?;
+    fleet.controls[0].send(&sweep(CHANGED_MS))?;
     sleep(Duration::from_secs(1));
     let change_ms = change(&mut fleet)? * 1e3;
-    let (found, busy) = (fleet.controls[0].answer()?, fleet.controls[1].answer()?);
-    Ok(Disturbed { change_ms, quiet, found, busy })
+    let (during, busy) = (fleet.controls[0].result()?, fleet.controls[1].result()?);
+    Ok(Disturbed { change_ms, quiet, during, busy })
 }

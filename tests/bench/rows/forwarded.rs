@@ -1,9 +1,9 @@
 //! The cost of calling a worker through a control node that does not own it and must forward the call.
 
-use super::rounds::{Rounds, each, in_turn};
+use super::rounds::{Rounds, in_turn, per_round};
 use crate::Failure;
 use crate::arguments::Arguments;
-use crate::order::{Figures, Order};
+use crate::order::{Measurement, Order};
 use crate::peers::{Cluster, Pair, Peer};
 use crate::report::{Bar, Row, Unit};
 
@@ -18,16 +18,16 @@ const BYTES: usize = 64;
 
 /// The baseline for forwarded calls.
 #[derive(Clone, Copy)]
-enum Beside {
+enum Baseline {
     /// The same worker, called through its owner.
     Direct,
     /// NATS, which also has a process between the caller and the responder.
     Nats,
 }
 
-impl Beside {
+impl Baseline {
     /// Returns the baseline's name and the targets for latency and throughput.
-    fn terms(self) -> (&'static str, [Bar; 2]) {
+    fn name_and_targets(self) -> (&'static str, [Bar; 2]) {
         match self {
             // No targets, because faster direct calls would worsen these ratios without slowing any call.
             Self::Direct => ("direct", [Bar::Reported, Bar::Reported]),
@@ -36,15 +36,15 @@ impl Beside {
     }
 
     fn rows(self, rounds: usize) -> Vec<Row> {
-        let (peer, bars) = self.terms();
+        let (peer, bars) = self.name_and_targets();
         let names = ["p50", "rate"].map(|figure| format!("calls_forwarded/{peer}_{figure}"));
         let kinds = names.iter().zip([Unit::Microseconds, Unit::CallsPerSecond]).zip(bars);
-        let figures: [fn(&Figures) -> f64; 2] = [|figures| figures.p50_us, Figures::rate];
+        let figures: [fn(&Measurement) -> f64; 2] = [|figures| figures.p50_us, Measurement::rate];
         match self.measure(rounds) {
             Ok(measured) => kinds
                 .zip(measured.iter().zip(figures))
                 .map(|(((name, unit), bar), (rounds, figure))| {
-                    Row::compared(name, peer, unit, bar, &each(rounds, figure))
+                    Row::compared(name, peer, unit, bar, &per_round(rounds, figure))
                 })
                 .collect(),
             Err(error) => kinds
@@ -55,21 +55,21 @@ impl Beside {
 
     fn measure(self, rounds: usize) -> Result<[Rounds; 2], Failure> {
         let mut cluster = Cluster::start(2, None)?;
-        let (owner, other) = cluster.both_ways()?;
+        let (owner, other) = cluster.owner_and_other()?;
         let mut nats = match self {
             Self::Direct => None,
             Self::Nats => Some(Pair::start(Peer::Nats)?),
         };
         let mut theirs = |order: &Order| match &mut nats {
             Some(nats) => nats.measure(order),
-            None => owner.ask(order),
+            None => owner.execute(order),
         };
         let mut measured = [Rounds::new(), Rounds::new()];
         for (concurrency, found) in CONCURRENCY.into_iter().zip(&mut measured) {
             let order = |duration_ms| Order::Calls { concurrency, bytes: BYTES, duration_ms };
-            other.ask(&order(WARM_UP_MS))?;
+            other.execute(&order(WARM_UP_MS))?;
             theirs(&order(WARM_UP_MS))?;
-            *found = in_turn(rounds, || other.ask(&order(ROUND_MS)), || theirs(&order(ROUND_MS)))?;
+            *found = in_turn(rounds, || other.execute(&order(ROUND_MS)), || theirs(&order(ROUND_MS)))?;
         }
         Ok(measured)
     }
@@ -77,5 +77,8 @@ impl Beside {
 
 /// Compares forwarded calls with direct calls and with NATS.
 pub(super) fn calls_forwarded(arguments: &Arguments) -> Vec<Row> {
-    [Beside::Direct, Beside::Nats].into_iter().flat_map(|beside| beside.rows(arguments.rounds)).collect()
+    [Baseline::Direct, Baseline::Nats]
+        .into_iter()
+        .flat_map(|baseline| baseline.rows(arguments.rounds))
+        .collect()
 }

@@ -1,13 +1,13 @@
 //! The workloads. Each module measures groups of related rows.
 
-mod beside_bulk;
 mod bulk;
 mod calls;
+mod calls_during_bulk;
 mod data;
 mod files;
 mod fleet;
 mod forwarded;
-mod many;
+mod large_fleet;
 mod membership;
 mod mqtt;
 mod mqtt_idle;
@@ -21,7 +21,7 @@ mod starts;
 mod tasks;
 
 use crate::arguments::Arguments;
-use crate::report::{Row, settled};
+use crate::report::{Row, measure_with_rerun};
 
 /// A group of rows that are measured together.
 pub(crate) struct Group {
@@ -33,9 +33,9 @@ pub(crate) struct Group {
 
 impl Group {
     /// Measures the group's rows, repeating with more rounds if a result is undecided.
-    pub(crate) fn settled(&self, arguments: &Arguments) -> Vec<Row> {
-        let measure = |rounds| (self.measure)(&arguments.in_rounds(rounds));
-        settled(arguments.rounds, |row| arguments.wants(&row.name), measure)
+    pub(crate) fn run(&self, arguments: &Arguments) -> Vec<Row> {
+        let measure = |rounds| (self.measure)(&arguments.with_rounds(rounds));
+        measure_with_rerun(arguments.rounds, |row| arguments.wants(&row.name), measure)
     }
 
     /// Returns whether any of the prefixes in `rows` can match a row of this group.
@@ -52,7 +52,7 @@ pub(crate) const GROUPS: &[Group] = &[
     Group { name: "calls_cpu", measure: calls::calls_cpu },
     Group { name: "handlers", measure: calls::handlers },
     Group { name: "calls_forwarded", measure: forwarded::calls_forwarded },
-    Group { name: "calls_beside_bulk", measure: beside_bulk::calls_beside_bulk },
+    Group { name: "calls_beside_bulk", measure: calls_during_bulk::calls_beside_bulk },
     Group { name: "bulk_1gib", measure: bulk::bulk_1gib },
     Group { name: "files_10k", measure: files::files_10k },
     Group { name: "data_1gib", measure: data::data_1gib },
@@ -64,7 +64,7 @@ pub(crate) const GROUPS: &[Group] = &[
     Group { name: "plan_100k", measure: plan::plan_100k },
     Group { name: "workers_10k", measure: fleet::workers_10k },
     Group { name: "reattach_cpu", measure: reattach::reattach },
-    Group { name: "workers_50k", measure: many::workers_50k },
+    Group { name: "workers_50k", measure: large_fleet::workers_50k },
     Group { name: "page_10k", measure: pages::page_10k },
     Group { name: "kill_control", measure: fleet::kill_control },
     Group { name: "join_control", measure: fleet::join_control },

@@ -3,8 +3,8 @@
 use std::iter::zip;
 
 use crate::arguments::Arguments;
-use crate::order::{Figures, Order};
-use crate::peers::{Broker, Clients, Serving};
+use crate::order::{Measurement, Order};
+use crate::peers::{Broker, Clients, RunningBroker};
 use crate::report::{Bar, Row, Unit, median};
 
 /// The duration of one round.
@@ -19,7 +19,7 @@ const WINDOW: u32 = 32;
 const PEERS: [(&str, Broker); 2] = [("mosquitto", Broker::Mosquitto), ("rumqttd", Broker::Rumqttd)];
 
 /// An arrangement of publishers and subscribers, and the metrics reported for it.
-pub(super) struct Kind {
+pub(super) struct Scenario {
     name: &'static str,
     /// The number of publishers and the number of subscribers.
     clients: (usize, usize),
@@ -29,78 +29,90 @@ pub(super) struct Kind {
     paced: u32,
     /// The number of control nodes. Publishers connect to the first, and subscribers to the last.
     nodes: usize,
-    told: &'static [Told],
+    metrics: &'static [Metric],
 }
 
 /// One publisher and one subscriber.
-pub(super) const ONE: Kind = Kind {
+pub(super) const ONE: Scenario = Scenario {
     name: "mqtt_1",
     clients: (1, 1),
     fast: (240, 4),
     paced: 1_000,
     nodes: 1,
-    told: &[RATE, CPU, ALONE],
+    metrics: &[RATE, CPU, LATENCY],
 };
 
 /// 64 pairs of a publisher and a subscriber.
-pub(super) const PAIRS: Kind =
-    Kind { name: "mqtt_64", clients: (64, 64), fast: (4, 4), paced: 8_000, nodes: 1, told: &[RATE, CPU] };
+pub(super) const PAIRS: Scenario = Scenario {
+    name: "mqtt_64",
+    clients: (64, 64),
+    fast: (4, 4),
+    paced: 8_000,
+    nodes: 1,
+    metrics: &[RATE, CPU],
+};
 
 /// A thousand publishers and one subscriber.
-pub(super) const FAN_IN: Kind = Kind {
+pub(super) const FAN_IN: Scenario = Scenario {
     name: "mqtt_fan_in",
     clients: (1_000, 1),
     fast: (1, 1),
     paced: 8_000,
     nodes: 1,
-    told: &[RATE, CPU],
+    metrics: &[RATE, CPU],
 };
 
 /// One publisher and a thousand subscribers.
-pub(super) const FAN_OUT: Kind =
-    Kind { name: "mqtt_fan_out", clients: (1, 1_000), fast: (4, 4), paced: 20, nodes: 1, told: &[RATE, CPU] };
+pub(super) const FAN_OUT: Scenario = Scenario {
+    name: "mqtt_fan_out",
+    clients: (1, 1_000),
+    fast: (4, 4),
+    paced: 20,
+    nodes: 1,
+    metrics: &[RATE, CPU],
+};
 
 /// 64 pairs whose publisher and subscriber connect to different control nodes. The baselines use one broker.
-pub(super) const ACROSS: Kind = Kind {
+pub(super) const ACROSS: Scenario = Scenario {
     name: "mqtt_across",
     clients: (64, 64),
     fast: (4, 4),
     paced: 0,
     nodes: 2,
-    told: &[Told { bar: Bar::RatioMin(0.5), ..RATE }],
+    metrics: &[Metric { bar: Bar::RatioMin(0.5), ..RATE }],
 };
 
 /// A value that is reported for a scenario, and the load that measures it.
-pub(super) struct Told {
+pub(super) struct Metric {
     name: &'static str,
     /// Returns the batch size, the number of batches in flight and the batches per second (0 for no limit).
-    pattern: fn(&Kind) -> (u32, u32, u32),
-    figure: fn(&Figures) -> f64,
+    pattern: fn(&Scenario) -> (u32, u32, u32),
+    figure: fn(&Measurement) -> f64,
     unit: Unit,
     bar: Bar,
 }
 
 /// Throughput at full speed.
-const RATE: Told = Told {
+const RATE: Metric = Metric {
     name: "",
     pattern: |kind| (kind.fast.0, kind.fast.1, 0),
-    figure: Figures::rate,
+    figure: Measurement::rate,
     unit: Unit::MessagesPerSecond,
     bar: Bar::RatioMin(1.0),
 };
 
 /// CPU time per message at a rate that every broker sustains. A saturated broker batches messages, which
 /// would lower the cost.
-const CPU: Told = Told {
+const CPU: Metric = Metric {
     name: "_cpu",
     pattern: |kind| (1, WINDOW, kind.paced),
-    figure: Figures::cpu_us_per_call,
+    figure: Measurement::cpu_us_per_call,
     unit: Unit::CpuMicrosecondsPerMessage,
     bar: Bar::RatioMax(1.2),
 };
 
 /// Median latency with one message in flight.
-const ALONE: Told = Told {
+const LATENCY: Metric = Metric {
     name: "_p50",
     pattern: |_| (1, 1, 0),
     figure: |figures| figures.p50_us,
@@ -111,11 +123,12 @@ const ALONE: Told = Told {
 /// The clients of one broker, or the error that ended its measurement.
 type Side<'a> = Result<Clients<'a>, String>;
 
-impl Kind {
+impl Scenario {
     /// Measures the selected rows of this scenario.
     pub(super) fn measure(&self, arguments: &Arguments) -> Vec<Row> {
-        let is_wanted = |qos, told, peer| arguments.wants(&self.row(qos, told, peer));
-        let wants = |peer| [0, 1].iter().any(|qos| self.told.iter().any(|told| is_wanted(*qos, told, peer)));
+        let is_wanted = |qos, metric, peer| arguments.wants(&self.row(qos, metric, peer));
+        let wants =
+            |peer| [0, 1].iter().any(|qos| self.metrics.iter().any(|metric| is_wanted(*qos, metric, peer)));
         let peers: Vec<_> = PEERS.into_iter().filter(|(peer, _)| wants(peer)).collect();
         let ours = Broker::Ours { nodes: self.nodes };
         let brokers = [ours].into_iter().chain(peers.iter().map(|(_, broker)| *broker));
@@ -123,39 +136,41 @@ impl Kind {
             brokers.map(|broker| broker.start().map_err(|error| error.to_string())).collect();
         let mut rows = Vec::new();
         for qos in [0, 1] {
-            let told =
-                self.told.iter().filter(|told| peers.iter().any(|(peer, _)| is_wanted(qos, told, peer)));
-            let told: Vec<&Told> = told.collect();
-            if told.is_empty() {
+            let metric = self
+                .metrics
+                .iter()
+                .filter(|metric| peers.iter().any(|(peer, _)| is_wanted(qos, metric, peer)));
+            let metric: Vec<&Metric> = metric.collect();
+            if metric.is_empty() {
                 continue;
             }
             let mut sides: Vec<Side<'_>> =
                 brokers.iter().map(|broker| self.connect(broker.as_ref(), qos)).collect();
-            for told in told {
-                let found = in_turn(&mut sides, &self.order(told, qos, ROUND_MS), arguments.rounds);
+            for metric in metric {
+                let found = in_turn(&mut sides, &self.order(metric, qos, ROUND_MS), arguments.rounds);
                 let Some((ours, others)) = found.split_first() else { continue };
                 let beside = zip(&peers, others);
                 rows.extend(beside.map(|((peer, _), theirs)| {
-                    let bar = if *peer == PEERS[0].0 { told.bar } else { Bar::Reported };
-                    told.row(&self.row(qos, told, peer), peer, bar, ours, theirs)
+                    let bar = if *peer == PEERS[0].0 { metric.bar } else { Bar::Reported };
+                    metric.row(&self.row(qos, metric, peer), peer, bar, ours, theirs)
                 }));
             }
         }
         rows
     }
 
-    fn row(&self, qos: u8, told: &Told, peer: &str) -> String {
-        format!("{}/qos{qos}{}/{peer}", self.name, told.name)
+    fn row(&self, qos: u8, metric: &Metric, peer: &str) -> String {
+        format!("{}/qos{qos}{}/{peer}", self.name, metric.name)
     }
 
-    fn order(&self, told: &Told, qos: u8, duration_ms: u64) -> Order {
-        let (batch, batches, per_second) = (told.pattern)(self);
+    fn order(&self, metric: &Metric, qos: u8, duration_ms: u64) -> Order {
+        let (batch, batches, per_second) = (metric.pattern)(self);
         let batch = if qos == 0 { batch } else { batch.min(WINDOW / batches) };
         Order::Messages { batch, batches, per_second, duration_ms }
     }
 
     /// Connects all clients and warms up the broker.
-    fn connect<'a>(&self, broker: Result<&'a Serving, &String>, qos: u8) -> Side<'a> {
+    fn connect<'a>(&self, broker: Result<&'a RunningBroker, &String>, qos: u8) -> Side<'a> {
         let broker = broker.map_err(String::clone)?;
         let warm = Clients::connect(broker, self.clients, qos).and_then(|mut clients| {
             clients.measure(&self.order(&RATE, qos, WARM_UP_MS))?;
@@ -166,8 +181,8 @@ impl Kind {
 }
 
 /// Runs `order` on each broker in turn for `rounds` rounds. A broker that fails is skipped from then on.
-fn in_turn(sides: &mut [Side<'_>], order: &Order, rounds: usize) -> Vec<Result<Vec<Figures>, String>> {
-    let mut found: Vec<Vec<Figures>> = sides.iter().map(|_| Vec::new()).collect();
+fn in_turn(sides: &mut [Side<'_>], order: &Order, rounds: usize) -> Vec<Result<Vec<Measurement>, String>> {
+    let mut found: Vec<Vec<Measurement>> = sides.iter().map(|_| Vec::new()).collect();
     for _ in 0..rounds {
         for (side, found) in zip(&mut *sides, &mut found) {
             match side.as_mut().map(|clients| clients.measure(order)) {
@@ -182,14 +197,14 @@ fn in_turn(sides: &mut [Side<'_>], order: &Order, rounds: usize) -> Vec<Result<V
         .collect()
 }
 
-impl Told {
+impl Metric {
     fn row(
         &self,
         name: &str,
         peer: &str,
         bar: Bar,
-        ours: &Result<Vec<Figures>, String>,
-        theirs: &Result<Vec<Figures>, String>,
+        ours: &Result<Vec<Measurement>, String>,
+        theirs: &Result<Vec<Measurement>, String>,
     ) -> Row {
         let (ours, theirs) = match (ours, theirs) {
             (Ok(ours), Ok(theirs)) => (ours, theirs),
@@ -202,8 +217,9 @@ impl Told {
         if self.unit != Unit::MessagesPerSecond {
             return row;
         }
-        let busy =
-            |figures: &[Figures]| median(figures.iter().map(Figures::cpu_us_per_call)).unwrap_or(f64::NAN);
-        row.noting(format!("{:.1} µs of CPU a message, {peer} {:.1}", busy(ours), busy(theirs)))
+        let busy = |figures: &[Measurement]| {
+            median(figures.iter().map(Measurement::cpu_us_per_call)).unwrap_or(f64::NAN)
+        };
+        row.with_note(format!("{:.1} µs of CPU a message, {peer} {:.1}", busy(ours), busy(theirs)))
     }
 }

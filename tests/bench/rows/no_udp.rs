@@ -16,20 +16,20 @@ const DEMO_MAX_MS: f64 = 240_000.0;
 /// Measures the demo's run time. The nodes must discover on their own which transport works.
 pub(super) fn no_udp(arguments: &Arguments) -> Vec<Row> {
     let (unit, bar) = (Unit::Milliseconds, Bar::ValueMax(DEMO_MAX_MS));
-    let ways = [("no_udp/tls", "tls"), ("no_udp/wss", "wss")];
-    let wanted = ways.into_iter().filter(|(name, _)| arguments.wants(name));
+    let transports = [("no_udp/tls", "tls"), ("no_udp/wss", "wss")];
+    let wanted = transports.into_iter().filter(|(name, _)| arguments.wants(name));
     wanted
-        .map(|(name, way)| match demonstrate(way) {
-            Ok(took_ms) => Row::alone(name, unit, bar, &[took_ms]).noting("the demo passed"),
+        .map(|(name, transport)| match run_demo(transport) {
+            Ok(took_ms) => Row::absolute(name, unit, bar, &[took_ms]).with_note("the demo passed"),
             Err(error) => Row::missing(name, "", unit, bar, &error.to_string()),
         })
         .collect()
 }
 
 /// Runs the demo and returns its duration in milliseconds.
-fn demonstrate(way: &str) -> Result<f64, Failure> {
-    let folder = tempfile::tempdir()?;
-    let input = folder.path().join("input");
+fn run_demo(transport: &str) -> Result<f64, Failure> {
+    let directory = tempfile::tempdir()?;
+    let input = directory.path().join("input");
     std::fs::create_dir(&input)?;
     for number in 0..100 {
         std::fs::write(
@@ -38,15 +38,15 @@ fn demonstrate(way: &str) -> Result<f64, Failure> {
         )?;
     }
     let mut demo = without_udp(&program()?)?;
-    demo.args(["--headless", "--tcp", way]).arg("--input").arg(&input);
-    demo.arg("--report").arg(folder.path().join("report.html"));
+    demo.args(["--headless", "--tcp", transport]).arg("--input").arg(&input);
+    demo.arg("--report").arg(directory.path().join("report.html"));
     let begin = Instant::now();
     let outcome = demo.stdin(Stdio::null()).output()?;
     if outcome.status.success() {
         return Ok(begin.elapsed().as_secs_f64() * 1e3);
     }
-    let said = String::from_utf8_lossy(&outcome.stderr);
-    let last = said.lines().rfind(|line| !line.is_empty()).unwrap_or("no error output");
+    let stderr = String::from_utf8_lossy(&outcome.stderr);
+    let last = stderr.lines().rfind(|line| !line.is_empty()).unwrap_or("no error output");
     Err(format!("the demo failed ({}): {last}", outcome.status).into())
 }
 
@@ -54,9 +54,11 @@ fn demonstrate(way: &str) -> Result<f64, Failure> {
 /// directory.
 fn program() -> Result<PathBuf, Failure> {
     let this = std::env::current_exe()?;
-    let folder =
-        this.parent().and_then(|folder| folder.parent()).ok_or("cannot determine the target directory")?;
-    let demo = folder.join("cluster-demo");
+    let directory = this
+        .parent()
+        .and_then(|directory| directory.parent())
+        .ok_or("cannot determine the target directory")?;
+    let demo = directory.join("cluster-demo");
     if demo.is_file() {
         Ok(demo)
     } else {

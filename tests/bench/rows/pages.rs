@@ -16,11 +16,11 @@ const WORKERS: usize = 10_000;
 const SETTLE: Duration = Duration::from_secs(30);
 
 /// How long to measure page loads.
-const LOADED_MS: u64 = 20_000;
+const LOAD_MS: u64 = 20_000;
 
 /// How long to measure the control nodes with a viewer, and without one before and after: six heartbeats per
 /// worker.
-const LOOKED_MS: u64 = 30_000;
+const WATCH_MS: u64 = 30_000;
 
 pub(super) fn page_10k(_: &Arguments) -> Vec<Row> {
     let kinds = [
@@ -29,7 +29,7 @@ pub(super) fn page_10k(_: &Arguments) -> Vec<Row> {
     ];
     match measure() {
         Ok((values, note)) => std::iter::zip(kinds, values)
-            .map(|((name, unit, bar), value)| Row::alone(name, unit, bar, &[value]).noting(&note))
+            .map(|((name, unit, bar), value)| Row::absolute(name, unit, bar, &[value]).with_note(&note))
             .collect(),
         Err(error) => kinds
             .iter()
@@ -42,25 +42,25 @@ fn measure() -> Result<([f64; 2], String), Failure> {
     let mut fleet = Fleet::start(CONTROLS)?;
     fleet.attach(WORKERS)?;
     sleep(SETTLE);
-    let pages = fleet.controls[0].ask(&Order::Pages { duration_ms: LOADED_MS })?;
-    let alone_before = at_rest(&fleet);
+    let pages = fleet.controls[0].execute(&Order::Pages { duration_ms: LOAD_MS })?;
+    let idle_before = idle_cpu_percent(&fleet);
     let cpu_us = fleet.cpu_us();
-    let looked = fleet.controls[0].ask(&Order::Look { duration_ms: LOOKED_MS })?;
-    let beside = (fleet.cpu_us() - cpu_us) / looked.seconds / 1e4;
-    let viewer = beside - f64::midpoint(alone_before, at_rest(&fleet));
+    let watched = fleet.controls[0].execute(&Order::Watch { duration_ms: WATCH_MS })?;
+    let with_viewer = (fleet.cpu_us() - cpu_us) / watched.seconds / 1e4;
+    let viewer = with_viewer - f64::midpoint(idle_before, idle_cpu_percent(&fleet));
     let note = format!(
         "page size {:.0} kB, slowest load {:.0} ms; the viewer received {:.0} kB in {:.0} s",
         pages.bytes / 1e3,
         pages.max_us / 1e3,
-        looked.bytes / 1e3,
-        looked.seconds
+        watched.bytes / 1e3,
+        watched.seconds
     );
     Ok(([pages.p50_us / 1e3, viewer], note))
 }
 
 /// Measures the control nodes' CPU use without a viewer, as a percentage of one core.
-fn at_rest(fleet: &Fleet) -> f64 {
+fn idle_cpu_percent(fleet: &Fleet) -> f64 {
     let before = fleet.cpu_us();
-    sleep(Duration::from_millis(LOOKED_MS));
-    (fleet.cpu_us() - before) / LOOKED_MS as f64 / 10.0
+    sleep(Duration::from_millis(WATCH_MS));
+    (fleet.cpu_us() - before) / WATCH_MS as f64 / 10.0
 }

@@ -16,8 +16,8 @@ const WORKERS: usize = 100_000;
 pub(super) fn plan_100k(arguments: &Arguments) -> Vec<Row> {
     let (unit, bar) = (Unit::Milliseconds, Bar::ValueMax(200.0));
     vec![match measure(arguments.rounds) {
-        Ok(times) => Row::alone("plan_100k", unit, bar, &times)
-            .noting("thread CPU time, which other processes do not affect"),
+        Ok(times) => Row::absolute("plan_100k", unit, bar, &times)
+            .with_note("thread CPU time, which other processes do not affect"),
         Err(error) => Row::missing("plan_100k", "", unit, bar, &error.to_string()),
     }]
 }

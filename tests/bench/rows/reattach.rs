@@ -1,9 +1,9 @@
 //! The CPU cost to both ends when workers reconnect, compared with the same number of plain QUIC handshakes.
 
-use super::rounds::{each, in_turn};
+use super::rounds::{in_turn, per_round};
 use crate::Failure;
 use crate::arguments::Arguments;
-use crate::order::{Figures, Order};
+use crate::order::{Measurement, Order};
 use crate::peers::{Fleet, Pair, Peer};
 use crate::report::{Bar, Row, Unit};
 
@@ -14,7 +14,7 @@ pub(super) fn reattach(arguments: &Arguments) -> Vec<Row> {
     let (name, peer, unit) = ("reattach_cpu/quinn", "quinn", Unit::CpuMicrosecondsPerLink);
     let bar = Bar::RatioMax(1.25);
     vec![match measure(arguments.rounds) {
-        Ok(rounds) => Row::compared(name, peer, unit, bar, &each(&rounds, Figures::cpu_us_per_call)),
+        Ok(rounds) => Row::compared(name, peer, unit, bar, &per_round(&rounds, Measurement::cpu_us_per_call)),
         Err(error) => Row::missing(name, peer, unit, bar, &error.to_string()),
     }]
 }

@@ -1,10 +1,10 @@
 //! Compares writing small records with writing etcd keys. Each record is on two workers' disks before its
 //! writer continues.
 
-use super::rounds::{each, in_turn};
+use super::rounds::{in_turn, per_round};
 use crate::Failure;
 use crate::arguments::Arguments;
-use crate::order::{Figures, Order};
+use crate::order::{Measurement, Order};
 use crate::peers::{Etcd, Stores};
 use crate::report::{Bar, Row, Unit};
 
@@ -22,13 +22,13 @@ pub(super) fn records_64(arguments: &Arguments) -> Vec<Row> {
 }
 
 fn measure(rounds: usize) -> Result<Vec<(f64, f64)>, Failure> {
-    let place = tempfile::tempdir()?;
+    let scratch = tempfile::tempdir()?;
     let (mut ours, mut theirs) =
-        (Stores::start(&place.path().join("workers"))?, Etcd::start(&place.path().join("members"))?);
+        (Stores::start(&scratch.path().join("workers"))?, Etcd::start(&scratch.path().join("members"))?);
     let records = |duration_ms| Order::Records { concurrency: WRITERS, bytes: RECORD_BYTES, duration_ms };
     let keys = |duration_ms| Order::Calls { concurrency: WRITERS, bytes: RECORD_BYTES, duration_ms };
     ours.measure(&records(ROUND_MS))?;
     theirs.measure(&keys(ROUND_MS))?;
     let rounds = in_turn(rounds, || ours.measure(&records(ROUND_MS)), || theirs.measure(&keys(ROUND_MS)))?;
-    Ok(each(&rounds, Figures::rate))
+    Ok(per_round(&rounds, Measurement::rate))
 }

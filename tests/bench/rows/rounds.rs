@@ -1,23 +1,23 @@
 //! Alternates between Phalanx and the baseline, so that a disturbance affects both.
 
 use crate::Failure;
-use crate::order::{Figures, Order};
+use crate::order::{Measurement, Order};
 use crate::peers::{Pair, Peer};
 
 /// The measurements of Phalanx and of the baseline in each round.
-pub(super) type Rounds = Vec<(Figures, Figures)>;
+pub(super) type Rounds = Vec<(Measurement, Measurement)>;
 
 /// Measures Phalanx and the baseline alternately for `rounds` rounds.
 pub(super) fn in_turn(
     rounds: usize,
-    mut ours: impl FnMut() -> Result<Figures, Failure>,
-    mut theirs: impl FnMut() -> Result<Figures, Failure>,
+    mut ours: impl FnMut() -> Result<Measurement, Failure>,
+    mut theirs: impl FnMut() -> Result<Measurement, Failure>,
 ) -> Result<Rounds, Failure> {
     (0..rounds).map(|_| Ok((ours()?, theirs()?))).collect()
 }
 
 /// Starts both systems, runs `warm_up` once on each, and then measures `order` on them alternately.
-pub(super) fn beside(
+pub(super) fn compare(
     (ours, theirs): (Peer, Peer),
     rounds: usize,
     warm_up: &Order,
@@ -30,6 +30,6 @@ pub(super) fn beside(
 }
 
 /// Extracts one value for Phalanx and for the baseline from each round.
-pub(super) fn each(rounds: &Rounds, figure: impl Fn(&Figures) -> f64) -> Vec<(f64, f64)> {
+pub(super) fn per_round(rounds: &Rounds, figure: impl Fn(&Measurement) -> f64) -> Vec<(f64, f64)> {
     rounds.iter().map(|(ours, theirs)| (figure(ours), figure(theirs))).collect()
 }

@@ -2,7 +2,7 @@
 
 use crate::Failure;
 use crate::arguments::Arguments;
-use crate::order::{Figures, Order};
+use crate::order::{Measurement, Order};
 use crate::peers::{Pair, Peer};
 use crate::report::{Bar, Row, Unit, median};
 
@@ -37,13 +37,14 @@ fn row(name: &str, unit: Unit, bar: Bar, events: u32, rounds: usize) -> Row {
             let rates: Vec<f64> = found.iter().map(|figures| figures.rate() * each).collect();
             let cpu_us =
                 median(found.iter().map(|figures| figures.cpu_us_per_call() / each)).unwrap_or_default();
-            Row::alone(name, unit, bar, &rates).noting(format!("{cpu_us:.0} µs of CPU each, for both ends"))
+            Row::absolute(name, unit, bar, &rates)
+                .with_note(format!("{cpu_us:.0} µs of CPU each, for both ends"))
         }
         Err(error) => Row::missing(name, "", unit, bar, &error.to_string()),
     }
 }
 
-fn measure(events: u32, rounds: usize) -> Result<Vec<Figures>, Failure> {
+fn measure(events: u32, rounds: usize) -> Result<Vec<Measurement>, Failure> {
     let mut pair = Pair::start(Peer::Ours)?;
     let order = |duration_ms| Order::Cycles { concurrency: CONCURRENCY, events: events.into(), duration_ms };
     pair.measure(&order(WARM_UP_MS))?;

@@ -11,18 +11,18 @@ use phalanx::TaskError;
 use phalanx_drivers::files::{Announced, Entry, EntryKind, Files, FilesClientError, FilesError, FilesTask};
 use tests::soon;
 
-use super::{Served, make_folder, tree, write};
+use super::{Fixture, make_directory, tree, write};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn names_that_lead_out_are_refused() {
-    let served = Served::start("names").await;
-    let client = served.client();
-    write(&served.local("secret"), b"secret", 0o644);
-    write(&served.local("from"), b"new", 0o644);
-    make_folder(&served.served("d"), 0o755);
+async fn paths_that_escape_root_are_refused() {
+    let fixture = Fixture::start("names").await;
+    let client = fixture.client();
+    write(&fixture.local("secret"), b"secret", 0o644);
+    write(&fixture.local("from"), b"new", 0o644);
+    make_directory(&fixture.served("d"), 0o755);
     let (long, deep) = ("x".repeat(5_000), "d/".repeat(70));
-    let before = tree(served.temp.path());
-    let absolute = served.local("secret").to_str().unwrap().to_owned();
+    let before = tree(fixture.temp.path());
+    let absolute = fixture.local("secret").to_str().unwrap().to_owned();
     for path in [
         "..",
         "../secret",
@@ -44,39 +44,39 @@ async fn names_that_lead_out_are_refused() {
         &long,
         &deep,
     ] {
-        let sent = soon("the upload is refused", client.put(served.local("from"), "data", path)).await;
+        let sent = soon("the upload is refused", client.put(fixture.local("from"), "data", path)).await;
         assert!(matches!(sent, Err(FilesClientError::Worker(FilesError::Path { .. }))), "{path:?}: {sent:?}");
-        let got = soon("the download is refused", client.get("data", path, served.local("back"))).await;
+        let got = soon("the download is refused", client.get("data", path, fixture.local("back"))).await;
         assert!(matches!(got, Err(FilesClientError::Worker(FilesError::Path { .. }))), "{path:?}: {got:?}");
     }
     for root in ["..", "", "data/..", "/", "data\0"] {
-        let sent = soon("the upload is refused", client.put(served.local("from"), root, "f")).await;
+        let sent = soon("the upload is refused", client.put(fixture.local("from"), root, "f")).await;
         assert!(
             matches!(sent, Err(FilesClientError::Worker(FilesError::NoSuchRoot { .. }))),
             "{root:?}: {sent:?}"
         );
     }
-    assert_eq!(tree(served.temp.path()), before);
-    served.cluster.shutdown().await;
+    assert_eq!(tree(fixture.temp.path()), before);
+    fixture.cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lists_that_lead_out_are_refused() {
-    let served = Served::start("lists").await;
-    let before = tree(served.temp.path());
-    let worker = served.cluster.through(&served.cluster.bystander(&served.worker), &served.worker);
+async fn entry_lists_that_escape_root_are_refused() {
+    let fixture = Fixture::start("lists").await;
+    let before = tree(fixture.temp.path());
+    let worker = fixture.cluster.through(&fixture.cluster.non_owner(&fixture.worker), &fixture.worker);
     let file = |path: &str| {
         let kind = EntryKind::File { bytes: 3, blake3: Some(*blake3::hash(b"bad").as_bytes()) };
         Entry { path: path.to_owned(), mode: 0o6777, kind }
     };
-    let folder = |path: &str| Entry { path: path.to_owned(), mode: 0o755, kind: EntryKind::Folder };
+    let directory = |path: &str| Entry { path: path.to_owned(), mode: 0o755, kind: EntryKind::Folder };
     for path in ["../out", "/out", "d/../../out", "a\0b", ".phalanx-partials"] {
         let put = |what| FilesTask::Put { root: "data".into(), path: "to".into(), what };
         let task = worker.start::<Files>(put(Announced::Folder)).await.unwrap();
-        let list = [folder(""), file(path)];
+        let list = [directory(""), file(path)];
         let mut bytes = vec![2];
         for entry in &list {
-            bytes.extend(serialised(entry));
+            bytes.extend(encode(entry));
         }
         task.send_bytes(bytes).await.unwrap();
         let end = soon("the upload is refused", task.output()).await;
@@ -94,12 +94,12 @@ async fn lists_that_lead_out_are_refused() {
     task.send_bytes(vec![0xff, 0xff, 0xff, 0xff, 0x0f]).await.unwrap();
     let end = soon("the upload is refused", task.output()).await;
     assert!(matches!(end, Err(TaskError::Failed(FilesError::TooMany { .. }))), "{end:?}");
-    assert_eq!(tree(served.temp.path()), before);
-    served.cluster.shutdown().await;
+    assert_eq!(tree(fixture.temp.path()), before);
+    fixture.cluster.shutdown().await;
 }
 
 /// Encodes an entry in its wire format.
-fn serialised(entry: &Entry) -> Vec<u8> {
+fn encode(entry: &Entry) -> Vec<u8> {
     let text = |text: &str| -> Vec<u8> {
         let length = u8::try_from(text.len()).unwrap();
         assert!(length < 128);
@@ -119,74 +119,74 @@ fn serialised(entry: &Entry) -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn links_are_not_followed() {
-    let served = Served::start("links").await;
-    let client = served.client();
-    let outside = served.local("outside");
-    make_folder(&outside, 0o755);
+async fn symlinks_are_not_followed() {
+    let fixture = Fixture::start("links").await;
+    let client = fixture.client();
+    let outside = fixture.local("outside");
+    make_directory(&outside, 0o755);
     write(&outside.join("secret"), b"secret", 0o644);
-    write(&served.local("from"), b"new", 0o644);
-    make_folder(&served.local("folder"), 0o755);
-    write(&served.local("folder/secret"), b"new", 0o644);
-    make_folder(&served.served("d"), 0o755);
-    symlink(&outside, served.served("out")).unwrap();
-    symlink(outside.join("secret"), served.served("file")).unwrap();
-    symlink(outside.join("secret"), served.served("d/file")).unwrap();
-    symlink("d", served.served("inside")).unwrap();
+    write(&fixture.local("from"), b"new", 0o644);
+    make_directory(&fixture.local("folder"), 0o755);
+    write(&fixture.local("folder/secret"), b"new", 0o644);
+    make_directory(&fixture.served("d"), 0o755);
+    symlink(&outside, fixture.served("out")).unwrap();
+    symlink(outside.join("secret"), fixture.served("file")).unwrap();
+    symlink(outside.join("secret"), fixture.served("d/file")).unwrap();
+    symlink("d", fixture.served("inside")).unwrap();
 
     for path in ["out/secret", "out", "file", "d/file", "d", "", "inside", "inside/x", "out/none"] {
-        let got = soon("the download is refused", client.get("data", path, served.local("back"))).await;
+        let got = soon("the download is refused", client.get("data", path, fixture.local("back"))).await;
         assert!(
             matches!(got, Err(FilesClientError::Worker(FilesError::SymbolicLink { .. }))),
             "{path:?}: {got:?}"
         );
     }
     for (from, path) in [("from", "out/new"), ("from", "inside/new"), ("folder", "out"), ("folder", "file")] {
-        let sent = soon("the upload is refused", client.put(served.local(from), "data", path)).await;
+        let sent = soon("the upload is refused", client.put(fixture.local(from), "data", path)).await;
         assert!(
             matches!(sent, Err(FilesClientError::Worker(FilesError::SymbolicLink { .. }))),
             "{path:?}: {sent:?}"
         );
     }
     // An uploaded file replaces the symlink, not its target.
-    soon("the upload completes", client.put(served.local("from"), "data", "file")).await.unwrap();
-    assert_eq!(fs::read(served.served("file")).unwrap(), b"new");
+    soon("the upload completes", client.put(fixture.local("from"), "data", "file")).await.unwrap();
+    assert_eq!(fs::read(fixture.served("file")).unwrap(), b"new");
     // A hard link does not allow writing outside the root either.
-    fs::hard_link(outside.join("secret"), served.served("hard")).unwrap();
-    soon("the upload completes", client.put(served.local("from"), "data", "hard")).await.unwrap();
+    fs::hard_link(outside.join("secret"), fixture.served("hard")).unwrap();
+    soon("the upload completes", client.put(fixture.local("from"), "data", "hard")).await.unwrap();
     assert_eq!(fs::read(outside.join("secret")).unwrap(), b"secret");
     assert_eq!(fs::read_dir(&outside).unwrap().count(), 1);
-    served.cluster.shutdown().await;
+    fixture.cluster.shutdown().await;
 }
 
 /// Repeatedly swaps a directory with a symlink that points outside the root, until `stop` is set.
 #[cfg(target_os = "linux")]
-fn swap(place: &Path, link: &Path, stop: &AtomicBool) {
+fn swap(directory: &Path, link: &Path, stop: &AtomicBool) {
     use rustix::fs::{CWD, RenameFlags, renameat_with};
     while !stop.load(Ordering::Relaxed) {
-        renameat_with(CWD, place, CWD, link, RenameFlags::EXCHANGE).unwrap();
+        renameat_with(CWD, directory, CWD, link, RenameFlags::EXCHANGE).unwrap();
         std::thread::yield_now();
     }
 }
 
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
-async fn a_link_that_is_swapped_in_leads_nowhere() {
-    let served = Served::start("swap").await;
-    let (outside, from) = (served.local("outside"), served.local("from"));
-    make_folder(&outside, 0o755);
+async fn concurrently_swapped_symlink_is_not_followed() {
+    let fixture = Fixture::start("swap").await;
+    let (outside, from) = (fixture.local("outside"), fixture.local("from"));
+    make_directory(&outside, 0o755);
     write(&outside.join("f"), b"secret", 0o644);
     write(&from, b"new", 0o644);
-    make_folder(&served.served("d"), 0o755);
-    write(&served.served("d/f"), b"new", 0o644);
-    symlink(&outside, served.served("link")).unwrap();
+    make_directory(&fixture.served("d"), 0o755);
+    write(&fixture.served("d/f"), b"new", 0o644);
+    symlink(&outside, fixture.served("link")).unwrap();
     let stop = Arc::new(AtomicBool::new(false));
     let swapping = std::thread::spawn({
-        let (place, link) = (served.served("d"), served.served("link"));
+        let (directory, link) = (fixture.served("d"), fixture.served("link"));
         let stop = stop.clone();
-        move || swap(&place, &link, &stop)
+        move || swap(&directory, &link, &stop)
     });
-    let client = served.client();
+    let client = fixture.client();
     let (mut arrived, mut refused) = (0, 0);
     for number in 0..60 {
         let path = format!("d/f{number}");
@@ -194,7 +194,7 @@ async fn a_link_that_is_swapped_in_leads_nowhere() {
             Ok(_) => arrived += 1,
             Err(_) => refused += 1,
         }
-        let back = served.local("back");
+        let back = fixture.local("back");
         match soon("the download completes or is refused", client.get("data", "d/f", &back)).await {
             Ok(_) => {
                 assert_eq!(fs::read(&back).unwrap(), b"new", "no file outside the root should be read");
@@ -210,5 +210,5 @@ async fn a_link_that_is_swapped_in_leads_nowhere() {
         arrived > 0 && refused > 0,
         "the race should have both outcomes: {arrived} arrived, {refused} were refused"
     );
-    served.cluster.shutdown().await;
+    fixture.cluster.shutdown().await;
 }

@@ -15,25 +15,25 @@ use phalanx_drivers::files::{
 use tempfile::TempDir;
 use tests::{Cluster, soon, until};
 
-use super::going_on::{at, drop_at};
-use super::{MEGABYTE, content, make_folder, tree, write};
+use super::resume::{drop_at, notify_at};
+use super::{MEGABYTE, content, make_directory, tree, write};
 
 const LENGTH: usize = 24 * MEGABYTE;
 
 /// A cluster in which each worker exports its own directory.
-struct Many {
+struct Fleet {
     cluster: Cluster,
     temp: TempDir,
     names: Vec<String>,
 }
 
-impl Many {
+impl Fleet {
     async fn start(name: &str, workers: usize) -> Self {
         let names: Vec<String> = (0..workers).map(|number| format!("{name}-w{number}")).collect();
         let (controls, temp) = ([format!("{name}-c1"), format!("{name}-c2")], tempfile::tempdir().unwrap());
         let mut cluster = Cluster::start(&controls.each_ref().map(String::as_str), &[]).await;
         for name in &names {
-            make_folder(&temp.path().join(name), 0o755);
+            make_directory(&temp.path().join(name), 0o755);
             let server = server(temp.path().join(name));
             let builder = cluster.worker_builder(name).job::<Files>(server);
             cluster.adopt_worker(builder.start().await.unwrap());
@@ -52,23 +52,23 @@ impl Many {
     }
 }
 
-fn server(folder: PathBuf) -> FileServer {
-    FileServer::open(&FilesPolicy::new().root("data", folder, Access::ReadWrite)).unwrap()
+fn server(directory: PathBuf) -> FileServer {
+    FileServer::open(&FilesPolicy::new().root("data", directory, Access::ReadWrite)).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_goes_to_many_is_read_once_and_comes_whole() {
-    let many = Many::start("many", 6).await;
+async fn fan_out_reads_source_once_and_reaches_every_worker() {
+    let fleet = Fleet::start("many", 6).await;
     let bytes = content("many", LENGTH);
-    write(&many.local("from"), &bytes, 0o640);
+    write(&fleet.local("from"), &bytes, 0o640);
     // One worker already has half of the file.
-    let (client, reached) = at(&FilesClient::new(many.workers().remove(2)), LENGTH as u64 / 2);
-    drop_at(client.put(many.local("from"), "data", "to"), &reached).await;
+    let (client, reached) = notify_at(&FilesClient::new(fleet.workers().remove(2)), LENGTH as u64 / 2);
+    drop_at(client.put(fleet.local("from"), "data", "to"), &reached).await;
 
     // With no lag limit, the transfers wait for each other and no worker falls behind.
-    let fan_out = FanOut::new(many.workers()).lag_max(Duration::MAX);
+    let fan_out = FanOut::new(fleet.workers()).lag_max(Duration::MAX);
     let sent =
-        soon("all workers receive the file", fan_out.put(many.local("from"), "data", "to")).await.unwrap();
+        soon("all workers receive the file", fan_out.put(fleet.local("from"), "data", "to")).await.unwrap();
     assert_eq!(sent.results.len(), 6);
     for (name, result) in &sent.results {
         let receipt = result.as_ref().unwrap();
@@ -77,33 +77,35 @@ async fn what_goes_to_many_is_read_once_and_comes_whole() {
             receipt.resumed_bytes > 0 || name.as_str() != "many-w2",
             "many-w2 should resume its partial upload: {receipt:?}"
         );
-        assert!(fs::read(many.local(name.as_str()).join("to")).unwrap() == bytes, "{name}");
+        assert!(fs::read(fleet.local(name.as_str()).join("to")).unwrap() == bytes, "{name}");
     }
     assert_eq!(sent.bytes_read, LENGTH as u64);
 
-    let folder = many.local("folder");
-    make_folder(&folder, 0o755);
+    let directory = fleet.local("folder");
+    make_directory(&directory, 0o755);
     for number in 0..200 {
-        write(&folder.join(number.to_string()), &content(&number.to_string(), number * 97), 0o644);
+        write(&directory.join(number.to_string()), &content(&number.to_string(), number * 97), 0o644);
     }
-    let told = Arc::new(Mutex::new(std::collections::BTreeMap::new()));
-    let fan_out = FanOut::new(many.workers()).lag_max(Duration::MAX).progress({
-        let told = told.clone();
+    let reported = Arc::new(Mutex::new(std::collections::BTreeMap::new()));
+    let fan_out = FanOut::new(fleet.workers()).lag_max(Duration::MAX).progress({
+        let reported = reported.clone();
         move |worker, progress: Progress| {
-            told.lock().unwrap().insert(worker.clone(), progress);
+            reported.lock().unwrap().insert(worker.clone(), progress);
         }
     });
     let sent =
-        soon("all workers receive the directory", fan_out.put(&folder, "data", "folder")).await.unwrap();
+        soon("all workers receive the directory", fan_out.put(&directory, "data", "folder")).await.unwrap();
     let total = (0..200).map(|number| number * 97).sum::<usize>() as u64;
     assert!(sent.results.values().all(|result| result.as_ref().is_ok_and(|receipt| receipt.files == 200)));
     assert_eq!(sent.bytes_read, total);
-    for name in &many.names {
-        assert_eq!(tree(&many.local(name).join("folder")), tree(&folder));
+    for name in &fleet.names {
+        assert_eq!(tree(&fleet.local(name).join("folder")), tree(&directory));
     }
     let all = Progress { bytes: total, bytes_total: total };
-    assert!(told.lock().unwrap().len() == 6 && told.lock().unwrap().values().all(|last| *last == all));
-    many.cluster.shutdown().await;
+    assert!(
+        reported.lock().unwrap().len() == 6 && reported.lock().unwrap().values().all(|last| *last == all)
+    );
+    fleet.cluster.shutdown().await;
 }
 
 /// A file handler whose first upload stalls after one chunk. Later uploads are handled normally.
@@ -119,8 +121,8 @@ impl JobHandler<Files> for Stalling {
         }
         while let Some(signal) = cx.recv().await {
             if let Signal::Command(FilesCommand::Arrived, reply) = signal {
-                let place = Place { offset: 0, so_far: *blake3::hash(b"").as_bytes() };
-                reply.send(Ok(FilesReply::Arrived(place))).await;
+                let position = Place { offset: 0, so_far: *blake3::hash(b"").as_bytes() };
+                reply.send(Ok(FilesReply::Arrived(position))).await;
                 break;
             }
         }
@@ -134,38 +136,38 @@ impl JobHandler<Files> for Stalling {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_that_stalls_is_sent_the_rest_for_itself() {
-    let mut many = Many::start("stall", 2).await;
+async fn stalled_worker_gets_the_rest_separately() {
+    let mut fleet = Fleet::start("stall", 2).await;
     let bytes = content("stall", LENGTH);
-    write(&many.local("from"), &bytes, 0o640);
-    make_folder(&many.local("stall-s"), 0o755);
-    let stalling = Stalling { server: server(many.local("stall-s")), has_stalled: AtomicBool::new(false) };
-    let builder = many.cluster.worker_builder("stall-s").job::<Files>(stalling);
-    many.cluster.adopt_worker(builder.start().await.unwrap());
-    many.cluster.settled().await;
-    many.names.push("stall-s".to_owned());
+    write(&fleet.local("from"), &bytes, 0o640);
+    make_directory(&fleet.local("stall-s"), 0o755);
+    let stalling = Stalling { server: server(fleet.local("stall-s")), has_stalled: AtomicBool::new(false) };
+    let builder = fleet.cluster.worker_builder("stall-s").job::<Files>(stalling);
+    fleet.cluster.adopt_worker(builder.start().await.unwrap());
+    fleet.cluster.settled().await;
+    fleet.names.push("stall-s".to_owned());
 
-    let fan_out = FanOut::new(many.workers()).lag_max(Duration::from_millis(300));
-    let sent = soon("the fan-out finishes", fan_out.put(many.local("from"), "data", "to")).await.unwrap();
+    let fan_out = FanOut::new(fleet.workers()).lag_max(Duration::from_millis(300));
+    let sent = soon("the fan-out finishes", fan_out.put(fleet.local("from"), "data", "to")).await.unwrap();
     for (name, result) in &sent.results {
         assert_eq!(result.as_ref().unwrap().bytes, LENGTH as u64, "{name}");
-        assert!(fs::read(many.local(name.as_str()).join("to")).unwrap() == bytes, "{name}");
+        assert!(fs::read(fleet.local(name.as_str()).join("to")).unwrap() == bytes, "{name}");
     }
     assert!(sent.bytes_read > LENGTH as u64, "the data for the stalled worker should be read again");
-    many.cluster.shutdown().await;
+    fleet.cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_that_is_dead_stops_nobody() {
-    let mut many = Many::start("dead", 3).await;
+async fn dead_worker_does_not_block_others() {
+    let mut fleet = Fleet::start("dead", 3).await;
     let bytes = content("dead", LENGTH);
-    write(&many.local("from"), &bytes, 0o640);
-    let (workers, from) = (many.workers(), many.local("from"));
-    drop(many.cluster.take_worker("dead-w1"));
+    write(&fleet.local("from"), &bytes, 0o640);
+    let (workers, from) = (fleet.workers(), fleet.local("from"));
+    drop(fleet.cluster.take_worker("dead-w1"));
     let fan_out = FanOut::new(workers).patience(Duration::from_secs(2));
     let sending = tokio::spawn(async move { fan_out.put(from, "data", "to").await });
     until("the live workers receive the file", async || {
-        let arrived = |name: &str| fs::read(many.local(name).join("to")).is_ok_and(|found| found == bytes);
+        let arrived = |name: &str| fs::read(fleet.local(name).join("to")).is_ok_and(|found| found == bytes);
         arrived("dead-w0") && arrived("dead-w2")
     })
     .await;
@@ -173,5 +175,5 @@ async fn one_that_is_dead_stops_nobody() {
     for (name, result) in &sent.results {
         assert_eq!(result.is_ok(), name.as_str() != "dead-w1", "{name}: {result:?}");
     }
-    many.cluster.shutdown().await;
+    fleet.cluster.shutdown().await;
 }

@@ -3,9 +3,9 @@
 
 mod attacks;
 mod fan_out;
-mod figures;
-mod going_on;
-mod whole;
+mod resume;
+mod round_trips;
+mod throughput;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -20,13 +20,13 @@ const MEGABYTE: usize = 1 << 20;
 
 /// A cluster of two control nodes and one worker, which exports its directory `served` for reading and
 /// writing as the root `data`.
-struct Served {
+struct Fixture {
     cluster: Cluster,
     worker: String,
     temp: TempDir,
 }
 
-impl Served {
+impl Fixture {
     async fn start(name: &str) -> Self {
         Self::with(name, |policy| policy).await
     }
@@ -60,13 +60,13 @@ impl Served {
 
     /// Returns a client that calls through the control node that does not own the worker.
     fn client(&self) -> FilesClient {
-        self.client_through(&self.cluster.bystander(&self.worker))
+        self.client_through(&self.cluster.non_owner(&self.worker))
     }
 
     /// Asserts that no partial transfer remains on either side.
     fn assert_clean(&self) {
-        for folder in [self.temp.path().to_owned(), self.served("")] {
-            assert!(!folder.join(".phalanx-partials").exists(), "{folder:?}");
+        for directory in [self.temp.path().to_owned(), self.served("")] {
+            assert!(!directory.join(".phalanx-partials").exists(), "{directory:?}");
         }
     }
 }
@@ -101,6 +101,6 @@ fn write(path: &Path, bytes: &[u8], mode: u32) {
     fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
 }
 
-fn make_folder(path: &Path, mode: u32) {
+fn make_directory(path: &Path, mode: u32) {
     fs::DirBuilder::new().mode(mode).create(path).unwrap();
 }

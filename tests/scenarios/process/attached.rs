@@ -9,7 +9,7 @@ use phalanx_drivers::process::{
 };
 use tests::{Cluster, first, soon, until};
 
-use super::stage::{CAPPED, WORKER, policy, shell, stage};
+use super::fixture::{CAPPED, WORKER, fixture, policy, shell};
 
 /// Returns the output of `seq 1 last`.
 fn numbers(last: u32) -> String {
@@ -37,8 +37,8 @@ async fn read(output: &mut Output, bytes: u64, text: &mut [Vec<u8>; 2]) -> bool 
 
 /// This worker's log can hold only a seventh of the output.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_writes_no_faster_than_it_is_read() {
-    let worker = stage().worker(CAPPED);
+async fn program_writes_no_faster_than_it_is_read() {
+    let worker = fixture().worker(CAPPED);
     let script = "echo begins >&2; seq 1 2000000; echo ends >&2; exit 5";
     let (program, mut output) = start(&worker, shell(script)).await;
     let mut text = [Vec::new(), Vec::new()];
@@ -69,15 +69,15 @@ async fn a_program_writes_no_faster_than_it_is_read() {
 
 /// The worker's owner crashes, and the next owner leaves, while a lot of output is in flight.
 #[tokio::test(flavor = "multi_thread")]
-async fn output_goes_on_where_it_was_when_the_worker_changes_hands() {
-    let folder = tempfile::tempdir().unwrap();
+async fn output_resumes_when_worker_changes_owner() {
+    let directory = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(&["attached-c1", "attached-c2", "attached-c3"], &[]).await;
-    let programs = Programs::new(policy(folder.path())).unwrap();
+    let programs = Programs::new(policy(directory.path())).unwrap();
     let builder = cluster.worker_builder("attached-w").job::<Process>(programs);
     cluster.adopt_worker(builder.start().await.unwrap());
     cluster.formed().await;
     let first_owner = cluster.ring_owner("attached-w");
-    let reader = cluster.bystander("attached-w");
+    let reader = cluster.non_owner("attached-w");
     let worker = cluster.control(&reader).worker(NodeId::new("attached-w").unwrap());
     let (_program, mut output) = start(&worker, shell("seq 1 4000000")).await;
     let mut text = [Vec::new(), Vec::new()];
@@ -99,8 +99,8 @@ async fn output_goes_on_where_it_was_when_the_worker_changes_hands() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_whose_reader_has_gone_goes_on_alone() {
-    let (program, mut output) = start(&stage().worker(WORKER), shell("seq 1 1000000; exit 3")).await;
+async fn program_continues_after_reader_disconnects() {
+    let (program, mut output) = start(&fixture().worker(WORKER), shell("seq 1 1000000; exit 3")).await;
     assert!(read(&mut output, 1_000, &mut [Vec::new(), Vec::new()]).await);
     drop(output);
     let finished = soon("the program ends", program.finished()).await.unwrap();
@@ -108,9 +108,9 @@ async fn a_program_whose_reader_has_gone_goes_on_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn there_is_one_reader_and_the_others_hear_why() {
+async fn only_one_reader_is_attached_and_others_get_an_error() {
     let (program, mut former) =
-        start(&stage().worker(WORKER), shell("echo one; read x; echo two").open_stdin()).await;
+        start(&fixture().worker(WORKER), shell("echo one; read x; echo two").open_stdin()).await;
     let mut text = [Vec::new(), Vec::new()];
     assert!(read(&mut former, 4, &mut text).await);
     let mut next = program.output();
@@ -122,7 +122,7 @@ async fn there_is_one_reader_and_the_others_hear_why() {
     assert!(!read(&mut next, u64::MAX, &mut text).await);
     assert_eq!(text[Stream::Stdout as usize], b"one\ntwo\n");
 
-    let alone = stage().run(WORKER, shell("read x").open_stdin()).await;
+    let alone = fixture().run(WORKER, shell("read x").open_stdin()).await;
     let refused = soon("the reader is refused", alone.output().begin()).await;
     assert!(matches!(&refused, Err(OutputError::Refused(why)) if why.contains("its log")), "{refused:?}");
     alone.close_stdin().await.unwrap();
@@ -130,8 +130,8 @@ async fn there_is_one_reader_and_the_others_hear_why() {
 
 /// The first reader has acknowledged several megabytes, which the worker has then discarded.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_reader_that_comes_too_late_takes_nothing_from_the_first() {
-    let (program, mut output) = start(&stage().worker(WORKER), shell("seq 1 2000000")).await;
+async fn late_reader_does_not_displace_first_reader() {
+    let (program, mut output) = start(&fixture().worker(WORKER), shell("seq 1 2000000")).await;
     let mut text = [Vec::new(), Vec::new()];
     assert!(read(&mut output, 6 << 20, &mut text).await);
     let refused = soon("the late reader is refused", program.output().begin()).await;
@@ -145,8 +145,8 @@ async fn a_reader_that_comes_too_late_takes_nothing_from_the_first() {
 
 /// The task outlives its program until the output has been read.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_that_has_ended_takes_no_input() {
-    let (program, mut output) = start(&stage().worker(WORKER), shell("echo all").open_stdin()).await;
+async fn exited_program_refuses_input() {
+    let (program, mut output) = start(&fixture().worker(WORKER), shell("echo all").open_stdin()).await;
     until("the program exits", async || {
         let page = program.follow(u64::MAX, Duration::ZERO).await.unwrap();
         page.state == LogState::Ended(Exit::Code(0))
@@ -162,8 +162,8 @@ async fn a_program_that_has_ended_takes_no_input() {
 
 /// The program ignores SIGTERM and is blocked on an idle reader, so it is killed after the grace period.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_that_waits_can_be_stopped() {
-    let (program, mut output) = start(&stage().worker(WORKER), shell("trap '' TERM; seq 1 4000000")).await;
+async fn blocked_program_can_be_stopped() {
+    let (program, mut output) = start(&fixture().worker(WORKER), shell("trap '' TERM; seq 1 4000000")).await;
     program.stop(Duration::from_secs(1)).await.unwrap();
     let finished = soon("the program ends", program.finished()).await.unwrap();
     let end = first("the reader sees the output end", async || match output.next().await {

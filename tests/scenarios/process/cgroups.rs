@@ -6,10 +6,10 @@ use std::process::Command;
 
 use phalanx::TaskError;
 use phalanx_drivers::process::{Exit, InForce, Limits, Means, ProcessError, Program, Said, run};
-use tests::{first, known_end, soon, until};
+use tests::{first, known_result, soon, until};
 
-use super::apart::Apart;
-use super::stage::{Stage, marker, policy, processes, shell};
+use super::fixture::{Fixture, marker, policy, processes, shell};
+use super::worker_process::WorkerProcess;
 
 /// The mount point of the cgroup v1 hierarchies.
 const MOUNT: &str = "/sys/fs/cgroup";
@@ -23,24 +23,24 @@ struct Parent(String);
 impl Parent {
     fn new(scenario: &str) -> Self {
         let parent = Self(format!("phalanx-{scenario}-{}", std::process::id()));
-        let may = parent.folders().iter().all(|folder| fs::create_dir(folder).is_ok());
-        assert!(may, "this test needs root, and cgroup v1 with the memory, pids and cpu controllers");
+        let created = parent.directories().iter().all(|directory| fs::create_dir(directory).is_ok());
+        assert!(created, "this test needs root, and cgroup v1 with the memory, pids and cpu controllers");
         parent
     }
 
-    fn folders(&self) -> [PathBuf; 3] {
+    fn directories(&self) -> [PathBuf; 3] {
         CONTROLLERS.map(|controller| Path::new(MOUNT).join(controller).join(&self.0))
     }
 
     /// Returns the number of task cgroups, summed over all controllers.
     fn groups(&self) -> usize {
-        let inner = |folder: PathBuf| fs::read_dir(folder).into_iter().flatten().flatten();
-        self.folders().into_iter().flat_map(inner).filter(|entry| entry.path().is_dir()).count()
+        let inner = |directory: PathBuf| fs::read_dir(directory).into_iter().flatten().flatten();
+        self.directories().into_iter().flat_map(inner).filter(|entry| entry.path().is_dir()).count()
     }
 
     fn remove(&self) {
-        for folder in self.folders() {
-            let _ = fs::remove_dir(folder);
+        for directory in self.directories() {
+            let _ = fs::remove_dir(directory);
         }
     }
 }
@@ -51,36 +51,37 @@ impl Drop for Parent {
     }
 }
 
-async fn in_force(stage: &Stage, program: &Program) -> InForce {
-    let said = stage.listener.wait(program, "the program starts", |said| !said.is_empty()).await;
-    let Said::Started { in_force, .. } = &said[0] else { panic!("{said:?}") };
+async fn in_force(fixture: &Fixture, program: &Program) -> InForce {
+    let events = fixture.event_log.wait(program, "the program starts", |events| !events.is_empty()).await;
+    let Said::Started { in_force, .. } = &events[0] else { panic!("{events:?}") };
     *in_force
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn memory_processes_and_processor_are_held_for_real() {
+async fn memory_process_and_cpu_limits_are_enforced() {
     let parent = Parent::new("held");
-    let folder = tempfile::tempdir().unwrap();
-    let policy = policy(folder.path()).cgroup(&parent.0);
-    let stage = Stage::start("held-c", folder.path().to_owned(), [("held-w", policy)]).await;
+    let directory = tempfile::tempdir().unwrap();
+    let policy = policy(directory.path()).cgroup(&parent.0);
+    let fixture = Fixture::start("held-c", directory.path().to_owned(), [("held-w", policy)]).await;
 
     let limits = Limits { memory_bytes: Some(24 << 20), ..Limits::default() };
     // `tail` buffers the whole line, which is 200 MB long.
     let greedy = "head -c 200000000 /dev/zero | tail -n 1 | wc -c; echo survived";
-    let program = stage.run("held-w", shell(greedy).limits(limits)).await;
+    let program = fixture.run("held-w", shell(greedy).limits(limits)).await;
     let finished = soon("the program is killed for running out of memory", program.finished()).await.unwrap();
     assert!(finished.out_of_memory, "{finished:?}");
     assert_ne!(finished.last_lines.first().map(String::as_str), Some("200000000"));
-    let in_force = in_force(&stage, &program).await;
+    let in_force = in_force(&fixture, &program).await;
     assert_eq!((in_force.memory, in_force.processes), (Means::Cgroup, Means::Nothing));
     let program =
-        stage.run("held-w", shell("head -c 2000000 /dev/zero | tail -n 1 | wc -c").limits(limits)).await;
+        fixture.run("held-w", shell("head -c 2000000 /dev/zero | tail -n 1 | wc -c").limits(limits)).await;
     let finished = soon("the program ends within its memory limit", program.finished()).await.unwrap();
     assert_eq!((finished.out_of_memory, finished.last_lines), (false, vec!["2000000".to_owned()]));
 
     let limits = Limits { processes: Some(4), ..Limits::default() };
-    let program =
-        stage.run("held-w", shell("for i in 1 2 3 4 5 6; do sleep 3 & done; echo all").limits(limits)).await;
+    let program = fixture
+        .run("held-w", shell("for i in 1 2 3 4 5 6; do sleep 3 & done; echo all").limits(limits))
+        .await;
     let finished = soon("the shell exits when it cannot fork", program.finished()).await.unwrap();
     assert!(!finished.last_lines.contains(&"all".to_owned()), "{finished:?}");
     assert!(!finished.out_of_memory);
@@ -92,7 +93,7 @@ async fn memory_processes_and_processor_are_held_for_real() {
         "g={group}; until grep -q 'nr_throttled [1-9]' $g/cpu.stat; do \
          i=0; while [ $i -lt 20000 ]; do i=$((i+1)); done; done; cat $g/cpu.cfs_quota_us $g/cpu.stat"
     );
-    let program = stage.run("held-w", shell(&script).limits(limits)).await;
+    let program = fixture.run("held-w", shell(&script).limits(limits)).await;
     let finished = soon("the program ends", program.finished()).await.unwrap();
     assert_eq!(finished.exit, Exit::Code(0), "{finished:?}");
     assert_eq!(finished.last_lines[0], "20000");
@@ -100,55 +101,63 @@ async fn memory_processes_and_processor_are_held_for_real() {
     assert!(throttled.unwrap().parse::<u32>().unwrap() > 0, "{finished:?}");
 
     assert_eq!(parent.groups(), 0, "each cgroup should be removed with its program");
-    stage.cluster.shutdown().await;
+    fixture.cluster.shutdown().await;
 }
 
 /// A service manager delegates a cgroup subtree to the worker, which creates its programs' cgroups inside it.
 #[tokio::test(flavor = "multi_thread")]
-async fn groups_below_the_workers_own_one_hold_programs_too() {
+async fn programs_run_in_cgroups_below_the_workers_own() {
     let parent = Parent::new("own");
-    let folder = tempfile::tempdir().unwrap();
-    let stage = Stage::start("own-c", folder.path().to_owned(), []).await;
+    let directory = tempfile::tempdir().unwrap();
+    let fixture = Fixture::start("own-c", directory.path().to_owned(), []).await;
     let [memory, processes, cpu] =
-        parent.folders().map(|folder| folder.join("cgroup.procs").display().to_string());
+        parent.directories().map(|directory| directory.join("cgroup.procs").display().to_string());
     let enter =
         format!("for group in {memory} {processes} {cpu}; do echo $$ > $group; done; exec \"$0\" \"$@\"");
-    let worker = Apart::start_by(&enter, &stage, "own-w", folder.path(), "kill", Some("./programs"));
+    let worker = WorkerProcess::start_with_script(
+        &enter,
+        &fixture,
+        "own-w",
+        directory.path(),
+        "kill",
+        Some("./programs"),
+    );
     let limits = Limits { memory_bytes: Some(64 << 20), ..Limits::default() };
     let program = shell("sed -n 's/.*:memory://p' /proc/self/cgroup").limits(limits);
-    let handle = stage.worker("own-w");
+    let handle = fixture.worker("own-w");
     let program = first("the program starts", async || run(&handle, program.clone()).await.ok()).await;
     let finished = soon("the program ends", program.finished()).await.unwrap();
     let own = format!("/{}/programs/task-", parent.0);
     assert!(finished.last_lines[0].starts_with(&own), "{finished:?}");
-    assert_eq!(in_force(&stage, &program).await.memory, Means::Cgroup);
+    assert_eq!(in_force(&fixture, &program).await.memory, Means::Cgroup);
     drop(worker);
     // The parent cgroup of all programs remains for the next start, until the service manager removes it.
-    assert!(parent.folders().iter().any(|folder| fs::remove_dir(folder.join("programs")).is_ok()));
-    stage.cluster.shutdown().await;
+    assert!(parent.directories().iter().any(|directory| fs::remove_dir(directory.join("programs")).is_ok()));
+    fixture.cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_supervisor_leaves_behind_is_cleared_with_its_groups() {
+async fn processes_and_cgroups_of_dead_supervisor_are_removed() {
     let parent = Parent::new("cleared");
-    let folder = tempfile::tempdir().unwrap();
-    let stage = Stage::start("cleared-c", folder.path().to_owned(), []).await;
-    let start_worker = || Apart::start_in(&stage, "cleared-w", folder.path(), "keep", Some(&parent.0));
+    let directory = tempfile::tempdir().unwrap();
+    let fixture = Fixture::start("cleared-c", directory.path().to_owned(), []).await;
+    let start_worker =
+        || WorkerProcess::start_in_cgroup(&fixture, "cleared-w", directory.path(), "keep", Some(&parent.0));
     let mut worker = start_worker();
     let [sleeps, leads] = [71, 72].map(marker);
     let limits = Limits { processes: Some(50), memory_bytes: Some(64 << 20), ..Limits::default() };
     // The first `sleep` leaves the process group, so only its cgroup links it to the task.
     let script = format!("setsid sleep {sleeps} & echo parent $PPID; sleep {sleeps}");
     let program = shell(&script).argument(&leads).limits(limits).keep();
-    let handle = stage.worker("cleared-w");
+    let handle = fixture.worker("cleared-w");
     for worker_is_away in [false, true] {
         let program = first("the program starts", async || run(&handle, program.clone()).await.ok()).await;
         until("both `sleep` processes run", async || processes(&sleeps).len() == 2).await;
-        let said = stage
-            .listener
-            .wait(&program, "the program prints its parent's PID", |said| said.len() == 2)
+        let events = fixture
+            .event_log
+            .wait(&program, "the program prints its parent's PID", |events| events.len() == 2)
             .await;
-        let parent_pid = super::stage::text(&said, phalanx_drivers::process::Stream::Stdout);
+        let parent_pid = super::fixture::text(&events, phalanx_drivers::process::Stream::Stdout);
         let parent_pid = parent_pid.trim().strip_prefix("parent ").unwrap();
         if worker_is_away {
             worker.kill();
@@ -161,12 +170,12 @@ async fn what_a_supervisor_leaves_behind_is_cleared_with_its_groups() {
             assert_eq!(parent.groups(), 2);
             worker = start_worker();
         }
-        let end = known_end("the task ends", async || program.finished().await).await;
+        let end = known_result("the task ends", async || program.finished().await).await;
         let expected = matches!(end, Err(TaskError::Failed(ProcessError::SupervisorLost(_))));
         assert!(expected, "{end:?}");
         until("no process is left", async || processes(&sleeps).is_empty()).await;
         until("no cgroup is left", async || parent.groups() == 0).await;
     }
     drop(worker);
-    stage.cluster.shutdown().await;
+    fixture.cluster.shutdown().await;
 }

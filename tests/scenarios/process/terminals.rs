@@ -6,22 +6,22 @@ use phalanx::CallError;
 use phalanx_drivers::process::{Exit, ProcessError, Run, Stream, Tell};
 use tests::{soon, until};
 
-use super::stage::{WORKER, marker, processes, shell, stage, text};
+use super::fixture::{WORKER, fixture, marker, processes, shell, text};
 
 /// Waits until the program's terminal output contains `expected`.
-async fn shows(program: &phalanx_drivers::process::Program, expected: &str) {
-    stage()
-        .listener
-        .wait(program, &format!("the terminal shows {expected:?}"), |said| {
-            text(said, Stream::Stdout).contains(expected)
+async fn wait_for_output(program: &phalanx_drivers::process::Program, expected: &str) {
+    fixture()
+        .event_log
+        .wait(program, &format!("the terminal shows {expected:?}"), |events| {
+            text(events, Stream::Stdout).contains(expected)
         })
         .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn all_three_streams_are_one_terminal_of_the_size_that_was_asked_for() {
+async fn all_streams_share_one_terminal_of_requested_size() {
     let script = "tty; tty <&1; tty <&2; stty size; exec 3</dev/tty && echo controls; echo oops >&2";
-    let program = stage().run(WORKER, shell(script).terminal(31, 77)).await;
+    let program = fixture().run(WORKER, shell(script).terminal(31, 77)).await;
     let finished = soon("the program ends", program.finished()).await.unwrap();
     assert_eq!((finished.exit, finished.stderr_bytes), (Exit::Code(0), 0));
     let lines: Vec<&str> = finished.last_lines.iter().map(|line| line.trim_end()).collect();
@@ -29,21 +29,21 @@ async fn all_three_streams_are_one_terminal_of_the_size_that_was_asked_for() {
     assert!(first.starts_with("/dev/pts/"), "{first}");
     assert_eq!((first, first), (second, third));
 
-    let program = stage().run(WORKER, Run::new("tty")).await;
+    let program = fixture().run(WORKER, Run::new("tty")).await;
     let finished = soon("the program ends", program.finished()).await.unwrap();
     assert_eq!(finished.last_lines, ["not a tty"]);
     assert_eq!(finished.exit, Exit::Code(1));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_shell_is_talked_to_and_sees_its_terminal_change() {
-    let program = stage().run(WORKER, shell("PS1='> ' exec sh -i").terminal(24, 80)).await;
-    shows(&program, "> ").await;
+async fn interactive_shell_handles_input_resize_and_interrupt() {
+    let program = fixture().run(WORKER, shell("PS1='> ' exec sh -i").terminal(24, 80)).await;
+    wait_for_output(&program, "> ").await;
     program.write("echo $((6 * 7))\n").await.unwrap();
-    shows(&program, "42\r\n").await;
+    wait_for_output(&program, "42\r\n").await;
     program.resize(40, 132).await.unwrap();
     program.write("stty size\n").await.unwrap();
-    shows(&program, "40 132\r\n").await;
+    wait_for_output(&program, "40 132\r\n").await;
     // Ctrl-C interrupts the foreground process, not the shell.
     let sleeps = marker(61);
     program.write(format!("sleep {sleeps}\n")).await.unwrap();
@@ -51,7 +51,7 @@ async fn a_shell_is_talked_to_and_sees_its_terminal_change() {
     program.write(vec![3]).await.unwrap();
     until("the `sleep` process is interrupted", async || processes(&sleeps).is_empty()).await;
     program.write("echo still\"\" here\n").await.unwrap();
-    shows(&program, "still here\r\n").await;
+    wait_for_output(&program, "still here\r\n").await;
     // Closing a terminal's input sends the end-of-file character.
     program.write("(exit 9)\n").await.unwrap();
     program.close_stdin().await.unwrap();
@@ -60,10 +60,10 @@ async fn a_shell_is_talked_to_and_sees_its_terminal_change() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stop_hangs_up_and_leaves_nothing() {
+async fn stop_hangs_up_terminal_and_leaves_no_process() {
     let sleeps = marker(62);
-    let program = stage().run(WORKER, shell("PS1='> ' exec sh -i").terminal(24, 80)).await;
-    shows(&program, "> ").await;
+    let program = fixture().run(WORKER, shell("PS1='> ' exec sh -i").terminal(24, 80)).await;
+    wait_for_output(&program, "> ").await;
     // A background job has its own process group, and this one ignores SIGHUP.
     program.write(format!("(trap '' HUP; sleep {sleeps}) &\n")).await.unwrap();
     until("the `sleep` process runs", async || !processes(&sleeps).is_empty()).await;
@@ -75,8 +75,8 @@ async fn a_stop_hangs_up_and_leaves_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_has_no_terminal_has_no_size() {
-    let program = stage().run(WORKER, shell("read x").open_stdin()).await;
+async fn resize_without_terminal_is_refused() {
+    let program = fixture().run(WORKER, shell("read x").open_stdin()).await;
     let refused =
         program.task().command(Tell::Resize(phalanx_drivers::process::TerminalSize { rows: 1, columns: 1 }));
     assert_eq!(refused.await, Err(CallError::Failed(ProcessError::NoTerminal)));

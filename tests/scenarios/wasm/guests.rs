@@ -17,30 +17,30 @@ pub(super) fn signer() -> Signer {
 }
 
 /// Compiles a module from its imports and its body, both in the text format.
-pub(super) fn source(imports: &str, inside: &str) -> Vec<u8> {
-    wat::parse_str(format!("(module {imports} {HEAD} {inside})")).unwrap()
+pub(super) fn source(imports: &str, body: &str) -> Vec<u8> {
+    wat::parse_str(format!("(module {imports} {HEAD} {body})")).unwrap()
 }
 
 /// Returns a module whose function `run` returns the module's name and version.
 pub(super) fn greeting(module: &str, version: &str) -> SignedModule {
     let text = format!("{module} {version}");
-    let inside = format!(
+    let body = format!(
         r#"(data (i32.const 16) "{text}")
         (func (export "run") (param i32 i32) (result i64) (i64.const {}))"#,
         (16_u64 << 32) + text.len() as u64
     );
-    signer().sign(module, version, source("", &inside)).unwrap()
+    signer().sign(module, version, source("", &body)).unwrap()
 }
 
 /// Returns a module whose function `run` loops forever.
 pub(super) fn endless() -> SignedModule {
-    let inside = r#"(func (export "run") (param i32 i32) (result i64) (loop (br 0)) unreachable)"#;
-    signer().sign("endless", "1", source("", inside)).unwrap()
+    let body = r#"(func (export "run") (param i32 i32) (result i64) (loop (br 0)) unreachable)"#;
+    signer().sign("endless", "1", source("", body)).unwrap()
 }
 
 /// Returns a policy that trusts [`signer`]. Modules are stored in `directory`, or in memory if it is `None`.
-pub(super) fn policy(folder: Option<&Path>) -> WasmPolicy {
-    let policy = folder.map_or_else(WasmPolicy::in_memory, WasmPolicy::kept_in);
+pub(super) fn policy(directory: Option<&Path>) -> WasmPolicy {
+    let policy = directory.map_or_else(WasmPolicy::in_memory, WasmPolicy::kept_in);
     let grants = [Grant::Log, Grant::Emit, Grant::Commands, Grant::Data];
     grants.into_iter().fold(policy.allow_signer("scenarios", signer().key()), WasmPolicy::grant)
 }
@@ -60,5 +60,5 @@ pub(super) fn both(cluster: &Cluster, worker: &str) -> [WasmClient; 2] {
 }
 
 pub(super) fn handles(cluster: &Cluster, worker: &str) -> [WorkerHandle; 2] {
-    cluster.both_ways(worker).map(|control| cluster.through(&control, worker))
+    cluster.owner_and_non_owner(worker).map(|control| cluster.through(&control, worker))
 }

@@ -2,7 +2,7 @@
 //! disturbing other work.
 
 mod guests;
-mod held;
-mod kept;
+mod limits;
+mod persistence;
 mod tasks;
 mod versions;

@@ -51,9 +51,9 @@ const IMPORTS: &str = r#"
 
 /// An event handler that records the events of all guests.
 #[derive(Clone, Default)]
-struct Listener(watch::Sender<Vec<(TaskId, Bytes)>>);
+struct EventLog(watch::Sender<Vec<(TaskId, Bytes)>>);
 
-impl EventHandler<Wasm> for Listener {
+impl EventHandler<Wasm> for EventLog {
     type State = ();
 
     async fn event(&self, cx: &EventContext, (): &mut (), event: Bytes) {
@@ -61,32 +61,32 @@ impl EventHandler<Wasm> for Listener {
     }
 }
 
-impl Listener {
+impl EventLog {
     async fn wait(&self, task: &TaskId, expected: &[&str]) {
         let mut changes = self.0.subscribe();
         let has_all = |all: &Vec<(TaskId, Bytes)>| {
-            all.iter().filter(|(of, _)| of == task).map(|(_, event)| event).eq(expected.iter())
+            all.iter().filter(|(source, _)| source == task).map(|(_, event)| event).eq(expected.iter())
         };
         soon("the events arrive", changes.wait_for(has_all)).await.unwrap();
     }
 }
 
-async fn stage(name: &str, policy: &WasmPolicy) -> (Cluster, Listener, WasmClient) {
+async fn start_cluster(name: &str, policy: &WasmPolicy) -> (Cluster, EventLog, WasmClient) {
     let mut cluster = Cluster::start(&[], &[]).await;
-    let listener = Listener::default();
-    let control = cluster.control_builder(&format!("{name}-c")).events::<Wasm>(listener.clone());
+    let event_log = EventLog::default();
+    let control = cluster.control_builder(&format!("{name}-c")).events::<Wasm>(event_log.clone());
     cluster.adopt_control(control.start().await.unwrap());
     cluster.control_nodes_formed().await;
     let worker = format!("{name}-w");
     add_worker(&mut cluster, &worker, policy).await;
     let control = cluster.controls().next().unwrap();
     let client = WasmClient::new(control.worker(NodeId::new(&worker).unwrap()));
-    (cluster, listener, client)
+    (cluster, event_log, client)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_task_tells_events_and_answers_commands_until_it_is_stopped() {
-    let (cluster, listener, client) = stage("wt", &policy(None)).await;
+async fn task_emits_events_and_replies_to_commands_until_stopped() {
+    let (cluster, event_log, client) = start_cluster("wt", &policy(None)).await;
     let module = signer().sign("echo", "1", source(IMPORTS, ECHO)).unwrap();
     soon("the module is pushed", client.push(&module)).await.unwrap();
     let run = || Entry::new("echo", "run");
@@ -101,7 +101,7 @@ async fn a_task_tells_events_and_answers_commands_until_it_is_stopped() {
         soon("the unanswered command fails", task.command("x")).await,
         Err(CallError::Aborted(Reason::NoReply))
     );
-    listener.wait(task.id(), &["begin", "one", "two", "three", &long]).await;
+    event_log.wait(task.id(), &["begin", "one", "two", "three", &long]).await;
     assert_eq!(client.list().await.unwrap()[0].versions[0].running, 1);
     task.stop(Duration::from_secs(20)).await.unwrap();
     let returned = soon("the guest returns", task.output()).await.unwrap();
@@ -121,10 +121,10 @@ async fn a_task_tells_events_and_answers_commands_until_it_is_stopped() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_task_that_computes_has_its_turn_and_no_more() {
+async fn computing_task_is_limited_to_turn_time() {
     let limits =
         WasmLimits { fuel_max: u64::MAX, turn_time: Duration::from_millis(200), ..WasmLimits::default() };
-    let (cluster, _, client) = stage("wl", &policy(None).limits(limits)).await;
+    let (cluster, _, client) = start_cluster("wl", &policy(None).limits(limits)).await;
     soon("the module is pushed", client.push(&endless())).await.unwrap();
     let task = client.start(Entry::new("endless", "run"), "").await.unwrap();
     let end = soon("the turn times out", task.output()).await;
@@ -134,13 +134,13 @@ async fn a_task_that_computes_has_its_turn_and_no_more() {
 
 /// The turn limit is an hour, so that a slow machine cannot trigger it before the task limit.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_task_that_waits_has_its_time_and_no_more() {
+async fn waiting_task_is_limited_to_task_time() {
     let limits = WasmLimits {
         turn_time: Duration::from_secs(3_600),
         task_time: Duration::from_secs(1),
         ..WasmLimits::default()
     };
-    let (cluster, _, client) = stage("wm", &policy(None).limits(limits)).await;
+    let (cluster, _, client) = start_cluster("wm", &policy(None).limits(limits)).await;
     let module = signer().sign("echo", "1", source(IMPORTS, ECHO)).unwrap();
     soon("the module is pushed", client.push(&module)).await.unwrap();
     let task = client.start(Entry::new("echo", "run"), "").await.unwrap();
@@ -150,9 +150,9 @@ async fn a_task_that_waits_has_its_time_and_no_more() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_task_without_a_place_ends_at_once() {
+async fn task_over_concurrency_limit_fails_immediately() {
     let limits = WasmLimits { turn_time: Duration::from_secs(3_600), tasks_max: 1, ..WasmLimits::default() };
-    let (cluster, _, client) = stage("wp", &policy(None).limits(limits)).await;
+    let (cluster, _, client) = start_cluster("wp", &policy(None).limits(limits)).await;
     let module = signer().sign("echo", "1", source(IMPORTS, ECHO)).unwrap();
     soon("the module is pushed", client.push(&module)).await.unwrap();
     let task = client.start(Entry::new("echo", "run"), "").await.unwrap();
@@ -165,10 +165,10 @@ async fn a_task_without_a_place_ends_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_task_that_does_not_stop_is_dropped_and_its_guest_with_it() {
+async fn task_that_ignores_stop_is_dropped_with_its_guest() {
     let limits =
         WasmLimits { fuel_max: u64::MAX, turn_time: Duration::from_secs(3_600), ..WasmLimits::default() };
-    let (cluster, _, client) = stage("wx", &policy(None).limits(limits)).await;
+    let (cluster, _, client) = start_cluster("wx", &policy(None).limits(limits)).await;
     soon("the module is pushed", client.push(&endless())).await.unwrap();
     let task = client.start(Entry::new("endless", "run"), "").await.unwrap();
     task.stop(Duration::from_millis(100)).await.unwrap();

@@ -67,7 +67,7 @@ async fn versions_are_pushed_called_switched_and_rolled_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_no_known_key_has_signed_is_refused() {
+async fn untrusted_or_invalid_module_is_refused() {
     let mut cluster = Cluster::start(&["ws-c1", "ws-c2"], &[]).await;
     add_worker(&mut cluster, "ws-w", &policy(None)).await;
     for client in both(&cluster, "ws-w") {
@@ -78,9 +78,9 @@ async fn what_no_known_key_has_signed_is_refused() {
         unsigned.announced.signature = None;
         assert_eq!(push(&unsigned).await, WasmError::NotSigned);
 
-        let stranger = Signer::from_seed(&[6; 32]);
-        let key = stranger.key().to_string();
-        let foreign = stranger.sign("greet", "1", good.bytes.clone()).unwrap();
+        let untrusted = Signer::from_seed(&[6; 32]);
+        let key = untrusted.key().to_string();
+        let foreign = untrusted.sign("greet", "1", good.bytes.clone()).unwrap();
         assert_eq!(push(&foreign).await, WasmError::UnknownKey { key });
 
         // Reuse a valid signature with a different version, name or content.

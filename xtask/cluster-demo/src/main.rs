@@ -5,6 +5,7 @@
 //! JSON lines over the nodes' stdin and stdout. A node exits when its stdin closes, so no node outlives the
 //! parent. In a terminal, the parent shows a live view of the cluster and takes keyboard commands.
 
+mod checks;
 mod cluster;
 mod demo;
 mod node;
@@ -13,7 +14,6 @@ mod page;
 mod protocol;
 mod report;
 mod run;
-mod shown;
 mod work;
 
 use std::error::Error;
@@ -37,8 +37,8 @@ fn main() -> ExitCode {
         }
         Ok(Command::Demo(options)) => demo(options),
         Ok(Command::Node(options)) => node(options),
-        Err(mistake) => {
-            eprintln!("cluster-demo: {mistake}\n\n{}", options::USAGE);
+        Err(error) => {
+            eprintln!("cluster-demo: {error}\n\n{}", options::USAGE);
             ExitCode::from(2)
         }
     }

@@ -42,7 +42,7 @@ In a terminal, a live view shows the cluster until you quit:
 
 /// A scenario that `--with` enables. The script runs the faults in the order of the variants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Part {
+pub(crate) enum Scenario {
     Kill,
     Join,
     Pause,
@@ -63,7 +63,7 @@ pub(crate) struct Options {
     pub(crate) seconds: u64,
     pub(crate) seed: u64,
     pub(crate) tcp: Tcp,
-    pub(crate) parts: BTreeSet<Part>,
+    pub(crate) scenarios: BTreeSet<Scenario>,
     pub(crate) headless: bool,
     pub(crate) script: bool,
     pub(crate) json: Option<PathBuf>,
@@ -79,7 +79,7 @@ impl Default for Options {
             seconds: 10,
             seed: 1,
             tcp: Tcp::Both,
-            parts: BTreeSet::from([Part::Kill, Part::Join]),
+            scenarios: BTreeSet::from([Scenario::Kill, Scenario::Join]),
             headless: false,
             script: false,
             json: None,
@@ -103,7 +103,7 @@ pub(crate) fn parse(arguments: &[String]) -> Result<Command, String> {
         return NodeOptions::parse(&arguments[1..]).map(Command::Node);
     }
     let mut options = Options::default();
-    let (mut asked, mut has_usual_parts) = (BTreeSet::<Part>::new(), true);
+    let (mut requested, mut has_default_scenarios) = (BTreeSet::<Scenario>::new(), true);
     let mut rest = arguments.iter();
     while let Some(argument) = rest.next() {
         let mut value = || rest.next().ok_or_else(|| format!("{argument} needs a value"));
@@ -120,10 +120,10 @@ pub(crate) fn parse(arguments: &[String]) -> Result<Command, String> {
                     other => return Err(format!("invalid value {other:?} for --tcp: expected tls or wss")),
                 }
             }
-            "--no-faults" => has_usual_parts = false,
+            "--no-faults" => has_default_scenarios = false,
             "--with" => {
-                for what in value()?.split(',') {
-                    asked.extend(parts(what)?);
+                for name in value()?.split(',') {
+                    requested.extend(parse_scenarios(name)?);
                 }
             }
             "--headless" => options.headless = true,
@@ -134,27 +134,27 @@ pub(crate) fn parse(arguments: &[String]) -> Result<Command, String> {
             other => return Err(format!("unknown option {other}")),
         }
     }
-    if !has_usual_parts {
-        options.parts.clear();
+    if !has_default_scenarios {
+        options.scenarios.clear();
     }
-    options.parts.extend(asked);
+    options.scenarios.extend(requested);
     check(&options)?;
     Ok(Command::Demo(options))
 }
 
-fn parts(what: &str) -> Result<&'static [Part], String> {
-    match what {
-        "kill" => Ok(&[Part::Kill]),
-        "join" => Ok(&[Part::Join]),
-        "pause" => Ok(&[Part::Pause]),
-        "leave" => Ok(&[Part::Leave]),
-        "silence" => Ok(&[Part::Silence]),
-        "all" => Ok(&[Part::Kill, Part::Join, Part::Pause, Part::Leave, Part::Silence]),
-        "jobs" => Ok(&[Part::Jobs]),
-        "topics" => Ok(&[Part::Topics]),
-        "data" => Ok(&[Part::Data]),
-        "wasm" => Ok(&[Part::Wasm]),
-        "docker" => Ok(&[Part::Docker]),
+fn parse_scenarios(name: &str) -> Result<&'static [Scenario], String> {
+    match name {
+        "kill" => Ok(&[Scenario::Kill]),
+        "join" => Ok(&[Scenario::Join]),
+        "pause" => Ok(&[Scenario::Pause]),
+        "leave" => Ok(&[Scenario::Leave]),
+        "silence" => Ok(&[Scenario::Silence]),
+        "all" => Ok(&[Scenario::Kill, Scenario::Join, Scenario::Pause, Scenario::Leave, Scenario::Silence]),
+        "jobs" => Ok(&[Scenario::Jobs]),
+        "topics" => Ok(&[Scenario::Topics]),
+        "data" => Ok(&[Scenario::Data]),
+        "wasm" => Ok(&[Scenario::Wasm]),
+        "docker" => Ok(&[Scenario::Docker]),
         other => Err(format!(
             "invalid value {other:?} for --with: expected kill, join, leave, pause, silence, all, jobs, \
              topics, data, wasm or docker"
@@ -164,12 +164,12 @@ fn parts(what: &str) -> Result<&'static [Part], String> {
 
 /// Checks that there are enough nodes for the enabled scenarios, and no more than `NODES_MAX` of each role.
 fn check(options: &Options) -> Result<(), String> {
-    let least = if options.parts.is_empty() { 1 } else { 2 };
+    let least = if options.scenarios.is_empty() { 1 } else { 2 };
     let fits = |count: usize| (least..=NODES_MAX).contains(&count);
     if !fits(options.controls) || !fits(options.workers) {
         return Err(format!("--controls and --workers must each be between {least} and {NODES_MAX}"));
     }
-    if options.parts.contains(&Part::Pause) && options.controls < 3 {
+    if options.scenarios.contains(&Scenario::Pause) && options.controls < 3 {
         return Err(
             "--with pause needs at least 3 control nodes, so that a majority keeps running".to_owned()
         );
@@ -185,45 +185,48 @@ fn number<T: std::str::FromStr>(option: &str, value: &str) -> Result<T, String> 
 mod tests {
     use super::*;
 
-    fn parse_words(words: &str) -> Result<Command, String> {
-        parse(&words.split_whitespace().map(str::to_owned).collect::<Vec<_>>())
+    fn parse_line(line: &str) -> Result<Command, String> {
+        parse(&line.split_whitespace().map(str::to_owned).collect::<Vec<_>>())
     }
 
     #[test]
-    fn options_are_taken_and_mistakes_named() {
-        let Ok(Command::Demo(options)) = parse_words("--controls 5 --no-faults --json out.json") else {
+    fn valid_options_parse_and_errors_name_the_option() {
+        let Ok(Command::Demo(options)) = parse_line("--controls 5 --no-faults --json out.json") else {
             panic!("the options are valid");
         };
-        assert_eq!((options.controls, options.workers, options.parts.len()), (5, 5, 0));
-        assert_eq!(parse_words("--help"), Ok(Command::Help));
-        assert!(parse_words("--tcp quic").unwrap_err().contains("quic"));
-        assert!(parse_words("--workers many").unwrap_err().contains("--workers"));
-        assert!(parse_words("--frobnicate").unwrap_err().contains("--frobnicate"));
-        assert!(parse_words("--controls 1").is_err(), "a kill needs a second control node to fail over to");
+        assert_eq!((options.controls, options.workers, options.scenarios.len()), (5, 5, 0));
+        assert_eq!(parse_line("--help"), Ok(Command::Help));
+        assert!(parse_line("--tcp quic").unwrap_err().contains("quic"));
+        assert!(parse_line("--workers many").unwrap_err().contains("--workers"));
+        assert!(parse_line("--frobnicate").unwrap_err().contains("--frobnicate"));
+        assert!(parse_line("--controls 1").is_err(), "a kill needs a second control node to fail over to");
     }
 
     #[test]
-    fn parts_add_up_and_need_enough_nodes() {
-        let Ok(Command::Demo(options)) = parse_words("--with leave --with pause --with leave") else {
-            panic!("the options are valid");
-        };
-        assert_eq!(options.parts, BTreeSet::from([Part::Kill, Part::Join, Part::Leave, Part::Pause]));
-        let Ok(Command::Demo(options)) = parse_words("--with join --no-faults") else {
+    fn scenarios_accumulate_and_need_enough_nodes() {
+        let Ok(Command::Demo(options)) = parse_line("--with leave --with pause --with leave") else {
             panic!("the options are valid");
         };
         assert_eq!(
-            options.parts,
-            BTreeSet::from([Part::Join]),
-            "--no-faults keeps the scenarios given with --with"
+            options.scenarios,
+            BTreeSet::from([Scenario::Kill, Scenario::Join, Scenario::Leave, Scenario::Pause])
         );
-        let Ok(Command::Demo(options)) = parse_words("--no-faults --with wasm,docker --with all") else {
+        let Ok(Command::Demo(options)) = parse_line("--with join --no-faults") else {
             panic!("the options are valid");
         };
-        assert_eq!(options.parts.len(), 7, "`all` adds only the five fault scenarios");
-        assert!(!options.parts.contains(&Part::Jobs));
-        assert!(parse_words("--with wasm,cheese").unwrap_err().contains("cheese"));
-        assert!(parse_words("--with cheese").unwrap_err().contains("cheese"));
-        assert!(parse_words("--with pause --controls 2").unwrap_err().contains("pause"));
-        assert!(parse_words("--with leave --no-faults --controls 1").is_err());
+        assert_eq!(
+            options.scenarios,
+            BTreeSet::from([Scenario::Join]),
+            "--no-faults keeps the scenarios given with --with"
+        );
+        let Ok(Command::Demo(options)) = parse_line("--no-faults --with wasm,docker --with all") else {
+            panic!("the options are valid");
+        };
+        assert_eq!(options.scenarios.len(), 7, "`all` adds only the five fault scenarios");
+        assert!(!options.scenarios.contains(&Scenario::Jobs));
+        assert!(parse_line("--with wasm,cheese").unwrap_err().contains("cheese"));
+        assert!(parse_line("--with cheese").unwrap_err().contains("cheese"));
+        assert!(parse_line("--with pause --controls 2").unwrap_err().contains("pause"));
+        assert!(parse_line("--with leave --no-faults --controls 1").is_err());
     }
 }

@@ -11,23 +11,23 @@ use crate::{AnyError, page};
 
 /// Runs the demo. Returns whether all checks passed.
 pub(crate) async fn run(options: Options) -> Result<bool, AnyError> {
-    let folder = match &options.input {
-        Some(folder) => folder.clone(),
+    let directory = match &options.input {
+        Some(directory) => directory.clone(),
         None => repository_of(&std::env::current_dir()?),
     };
-    let files = work::load(&folder)?;
+    let files = work::load(&directory)?;
     if files.is_empty() {
-        return Err(format!("no files found in {}", folder.display()).into());
+        return Err(format!("no files found in {}", directory.display()).into());
     }
     let bytes: u64 = files.iter().map(|file| file.summary.bytes).sum();
-    println!("input: {} files, {bytes} bytes, from {}", files.len(), folder.display());
+    println!("input: {} files, {bytes} bytes, from {}", files.len(), directory.display());
     let is_live = !options.headless && std::io::stdout().is_terminal();
     let screen = if is_live { Some(Screen::open()?) } else { None };
     let mut demo = Demo::new(Work::new(files, options.seed), screen)?;
-    demo.equip(&options).await?;
+    demo.prepare_scenarios(&options).await?;
     let outcome = demo.perform(&options).await;
     let outcome = match outcome {
-        Err(error) if error.is::<Quit>() => demo.wind_up().await,
+        Err(error) if error.is::<Quit>() => demo.finish_after_quit().await,
         other => other,
     };
     // Restore the terminal first, because everything from here on is printed.
@@ -46,9 +46,9 @@ pub(crate) async fn run(options: Options) -> Result<bool, AnyError> {
 
 /// Returns the nearest ancestor of `directory` that has a `Cargo.lock`, or `directory` itself if there is
 /// none.
-fn repository_of(folder: &Path) -> PathBuf {
-    let root = folder.ancestors().find(|folder| folder.join("Cargo.lock").is_file());
-    root.unwrap_or(folder).to_owned()
+fn repository_of(directory: &Path) -> PathBuf {
+    let root = directory.ancestors().find(|directory| directory.join("Cargo.lock").is_file());
+    root.unwrap_or(directory).to_owned()
 }
 
 fn finish(options: &Options, report: &Report, page: &str) -> Result<bool, AnyError> {
@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_demonstration_reads_where_it_was_started_and_not_where_it_was_built() {
+    fn default_input_is_the_enclosing_repository() {
         let elsewhere = tempfile::tempdir().unwrap();
         let below = elsewhere.path().join("src/inner");
         std::fs::create_dir_all(&below).unwrap();

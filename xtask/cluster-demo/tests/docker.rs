@@ -5,17 +5,19 @@
 
 mod common;
 
-use common::{demo, input, must_have, must_hold};
+use common::{assert_has_findings, assert_passed, demo, input};
 
 #[test]
-fn containers_end_as_they_should_and_none_is_left() {
-    let folder = tempfile::tempdir().expect("a temporary directory can be created");
-    let input = input(folder.path());
+fn containers_exit_as_expected_and_are_removed() {
+    let directory = tempfile::tempdir().expect("a temporary directory can be created");
+    let input = input(directory.path());
     let only = ["--no-faults", "--with", "docker"];
-    let run =
-        demo(folder.path(), &[&["--controls", "2", "--workers", "2", "--input", &input], &only[..]].concat());
-    must_hold(&run);
-    must_have(&run, &["docker"]);
+    let run = demo(
+        directory.path(),
+        &[&["--controls", "2", "--workers", "2", "--input", &input], &only[..]].concat(),
+    );
+    assert_passed(&run);
+    assert_has_findings(&run, &["docker"]);
     let docker = &run.1["docker"];
     assert_eq!((&docker["images_loaded"], &docker["left"]), (&2.into(), &0.into()), "{docker}");
     for ended in ["succeeded", "failed_as_told", "stopped"] {

@@ -4,10 +4,10 @@
 //! Each seed simulates an entire cluster on one thread, in virtual time. The seeds are distributed over
 //! several processes, one per core.
 
-mod farm;
 mod mutants;
 mod options;
 mod outcome;
+mod pool;
 mod scenario;
 mod seed;
 
@@ -49,12 +49,12 @@ fn main() -> ExitCode {
 
 fn list() {
     println!("scenarios");
-    for Scenario { name, what, .. } in SCENARIOS {
-        println!("  {name:12} {what}");
+    for Scenario { name, description, .. } in SCENARIOS {
+        println!("  {name:12} {description}");
     }
     println!("mutants");
     for mutant in mutants::MUTANTS {
-        println!("  {:28} {}", mutant.name, mutant.what);
+        println!("  {:28} {}", mutant.name, mutant.description);
     }
 }
 
@@ -83,7 +83,7 @@ fn run(options: &Options) -> Result<bool, String> {
 fn run_seeds(options: &Options, outcome: &mut Outcome) -> Result<(), String> {
     let last = options.first + options.seeds;
     let mut hashes: BTreeMap<u64, String> = BTreeMap::new();
-    farm::run(options, None, options.first..last, |result| {
+    pool::run(options, None, options.first..last, |result| {
         let bad = result.property.is_some();
         let shown = if bad { "BROKEN" } else { "ok" };
         eprintln!(
@@ -99,7 +99,7 @@ fn run_seeds(options: &Options, outcome: &mut Outcome) -> Result<(), String> {
     })?;
     if options.twice {
         // Run the seeds again, in new processes and in reverse order.
-        farm::run(options, None, (options.first..last).rev(), |result| {
+        pool::run(options, None, (options.first..last).rev(), |result| {
             outcome.compared += 1;
             if hashes.get(&result.seed) != Some(&result.hash) {
                 eprintln!(

@@ -3,227 +3,235 @@
 //! Mutants are compiled only with `--cfg phalanx_planted`, and are selected by name when a process starts.
 //! One build therefore contains all of them, and no other build contains any.
 
-use crate::farm;
 use crate::options::Options;
 use crate::outcome::MutantResult;
+use crate::pool;
 
 /// A bug that can be injected into the framework.
 pub(crate) struct Mutant {
     pub(crate) name: &'static str,
-    pub(crate) what: &'static str,
+    pub(crate) description: &'static str,
     /// The scenario that is expected to find the bug.
     pub(crate) scenario: &'static str,
 }
 
 /// All mutants that the simulator can find.
 pub(crate) const MUTANTS: &[Mutant] = &[
-    Mutant { name: "equal-fence", what: "a worker grants the same fence twice", scenario: "soak" },
+    Mutant { name: "equal-fence", description: "a worker grants the same fence twice", scenario: "soak" },
     Mutant {
         name: "no-fence-check",
-        what: "a worker runs calls without checking their fence",
+        description: "a worker runs calls without checking their fence",
         scenario: "soak",
     },
     Mutant {
         name: "no-generation-check",
-        what: "a worker runs calls that were meant for an earlier boot",
+        description: "a worker runs calls that were meant for an earlier boot",
         scenario: "soak",
     },
     Mutant {
         name: "forgotten-calls",
-        what: "a worker forgets which calls it has answered",
+        description: "a worker forgets which calls it has answered",
         scenario: "soak",
     },
     Mutant {
         name: "forgotten-outbox",
-        what: "a worker treats sent events as handled when it gets a new owner",
+        description: "a worker treats sent events as handled when it gets a new owner",
         scenario: "soak",
     },
     Mutant {
         name: "checkpoint-lost",
-        what: "a worker does not pass the previous owner's checkpoint to the next owner",
+        description: "a worker does not pass the previous owner's checkpoint to the next owner",
         scenario: "soak",
     },
     Mutant {
         name: "gap-not-told",
-        what: "an owner does not report a gap to the event handler",
+        description: "an owner does not report a gap to the event handler",
         scenario: "soak",
     },
     Mutant {
         name: "changing-end",
-        what: "a worker reports a different result for a task when it is queried again",
+        description: "a worker reports a different result for a task when it is queried again",
         scenario: "soak",
     },
     Mutant {
         name: "token-without-cursors",
-        what: "a worker accepts a handover token whose event cursors are out of date",
+        description: "a worker accepts a handover token whose event cursors are out of date",
         scenario: "soak",
     },
-    Mutant { name: "one-round", what: "a worker tries only once to find its owner", scenario: "partitions" },
+    Mutant {
+        name: "one-round",
+        description: "a worker tries only once to find its owner",
+        scenario: "partitions",
+    },
     Mutant {
         name: "ack-before-handler",
-        what: "an owner acknowledges an event before its handler has returned",
+        description: "an owner acknowledges an event before its handler has returned",
         scenario: "soak",
     },
     Mutant {
         name: "lost-cursor",
-        what: "a new owner ignores the event cursors of the previous owner",
+        description: "a new owner ignores the event cursors of the previous owner",
         scenario: "soak",
     },
     Mutant {
         name: "closing-state-lost",
-        what: "an owner loses a handler's state when the worker restarts",
+        description: "an owner loses a handler's state when the worker restarts",
         scenario: "restarts",
     },
     Mutant {
         name: "offer-while-busy",
-        what: "an owner offers a worker for handover while its events are being handled",
+        description: "an owner offers a worker for handover while its events are being handled",
         scenario: "soak",
     },
     Mutant {
         name: "never-gives",
-        what: "an owner never hands over a worker that belongs to another node",
+        description: "an owner never hands over a worker that belongs to another node",
         scenario: "soak",
     },
     Mutant {
         name: "panic-on-loss",
-        what: "an owner panics when a link is lost while calls are in flight",
+        description: "an owner panics when a link is lost while calls are in flight",
         scenario: "soak",
     },
     Mutant {
         name: "lost-is-not-executed",
-        what: "an owner reports calls as not executed when their link is lost",
+        description: "an owner reports calls as not executed when their link is lost",
         scenario: "soak",
     },
     Mutant {
         name: "forgotten-doubt",
-        what: "a caller forgets that the outcome of an earlier attempt is unknown",
+        description: "a caller forgets that the outcome of an earlier attempt is unknown",
         scenario: "soak",
     },
-    Mutant { name: "late-deadline", what: "a caller waits a minute past its deadline", scenario: "soak" },
-    Mutant { name: "dropped-chunk", what: "a transfer loses its last chunk", scenario: "soak" },
+    Mutant {
+        name: "late-deadline",
+        description: "a caller waits a minute past its deadline",
+        scenario: "soak",
+    },
+    Mutant { name: "dropped-chunk", description: "a transfer loses its last chunk", scenario: "soak" },
     Mutant {
         name: "no-redial",
-        what: "a control node never redials a node that it has marked as down",
+        description: "a control node never redials a node that it has marked as down",
         scenario: "soak",
     },
     Mutant {
         name: "same-generation",
-        what: "a restarted node reuses its previous generation",
+        description: "a restarted node reuses its previous generation",
         scenario: "soak",
     },
     Mutant {
         name: "counted-twice",
-        what: "a control node counts itself twice when it computes the placement",
+        description: "a control node counts itself twice when it computes the placement",
         scenario: "soak",
     },
     Mutant {
         name: "stopped-succeeds",
-        what: "a stopped task counts as succeeded if it returns its output",
+        description: "a stopped task counts as succeeded if it returns its output",
         scenario: "drains",
     },
     Mutant {
         name: "stop-is-an-end",
-        what: "a task that was stopped externally counts as having ended by itself",
+        description: "a task that was stopped externally counts as having ended by itself",
         scenario: "drains",
     },
     Mutant {
         name: "success-guessed",
-        what: "a task that has returned counts as lost if its details do not arrive in time",
+        description: "a task that has returned counts as lost if its details do not arrive in time",
         scenario: "jobs",
     },
     Mutant {
         name: "unanswered-is-undelivered",
-        what: "a start without an answer counts as undelivered if the task is not running",
+        description: "a start without an answer counts as undelivered if the task is not running",
         scenario: "jobs",
     },
     Mutant {
         name: "unknown-is-healthy",
-        what: "an update continues when the worker of an unhealthy new instance is lost",
+        description: "an update continues when the worker of an unhealthy new instance is lost",
         scenario: "jobs",
     },
     Mutant {
         name: "drained-at-once",
-        what: "a drain stops all tasks of a worker at once",
+        description: "a drain stops all tasks of a worker at once",
         scenario: "drains",
     },
     Mutant {
         name: "beside-each-other",
-        what: "a moving instance runs twice even if its policy forbids that",
+        description: "a moving instance runs twice even if its policy forbids that",
         scenario: "drains",
     },
     Mutant {
         name: "nothing-remembered",
-        what: "a control node neither serves nor republishes the state loaded from its store",
+        description: "a control node neither serves nor republishes the state loaded from its store",
         scenario: "blackouts",
     },
     Mutant {
         name: "own-clock-only",
-        what: "a control node timestamps writes with its own clock only, even if that is wrong",
+        description: "a control node timestamps writes with its own clock only, even if that is wrong",
         scenario: "blackouts",
     },
     Mutant {
         name: "store-left-behind",
-        what: "a node never retries a write to its store that failed once",
+        description: "a node never retries a write to its store that failed once",
         scenario: "blackouts",
     },
     Mutant {
         name: "ack-before-taken",
-        what: "a publish is acknowledged before the other control nodes have the message",
+        description: "a publish is acknowledged before the other control nodes have the message",
         scenario: "topics",
     },
     Mutant {
         name: "repeats-unknown",
-        what: "a control node does not recognize a message that another node resends",
+        description: "a control node does not recognize a message that another node resends",
         scenario: "topics",
     },
     Mutant {
         name: "stale-routes",
-        what: "a control node keeps the stale filters of a restarted node, and confirms them as current",
+        description: "a control node keeps the stale filters of a restarted node, and confirms them as current",
         scenario: "topics",
     },
     Mutant {
         name: "unsorted",
-        what: "tasks are served in an order that differs between processes",
+        description: "tasks are served in an order that differs between processes",
         scenario: "soak",
     },
     Mutant {
         name: "data-not-synced",
-        what: "a worker acknowledges an object before it is synced to disk",
+        description: "a worker acknowledges an object before it is synced to disk",
         scenario: "data-blackouts",
     },
     Mutant {
         name: "data-released-at-once",
-        what: "a worker deletes a replica although the replica set changed after it passed on its data",
+        description: "a worker deletes a replica although the replica set changed after it passed on its data",
         scenario: "data",
     },
     Mutant {
         name: "data-sums-apart",
-        what: "a worker changes an entry without updating its replica's checksum",
+        description: "a worker changes an entry without updating its replica's checksum",
         scenario: "data",
     },
     Mutant {
         name: "data-stamp-stays",
-        what: "a writer that meets a newer write does not retry with a higher timestamp",
+        description: "a writer that meets a newer write does not retry with a higher timestamp",
         scenario: "data",
     },
     Mutant {
         name: "data-unverified",
-        what: "bytes are served without checking their hash",
+        description: "bytes are served without checking their hash",
         scenario: "data-damage",
     },
     Mutant {
         name: "data-list-one-replica",
-        what: "a list takes the first replica's answer instead of a quorum's",
+        description: "a list takes the first replica's answer instead of a quorum's",
         scenario: "data-damage",
     },
     Mutant {
         name: "data-filling-believed",
-        what: "a filling replica counts for a read quorum",
+        description: "a filling replica counts for a read quorum",
         scenario: "data-damage",
     },
     Mutant {
         name: "data-damage-stays",
-        what: "a quarantined object is not repaired",
+        description: "a quarantined object is not repaired",
         scenario: "data-damage",
     },
 ];
@@ -238,16 +246,16 @@ pub(crate) fn run(options: &Options) -> Result<Vec<MutantResult>, String> {
     }
     let wanted =
         |mutant: &&Mutant| options.mutant.is_empty() || options.mutant.iter().any(|name| name == mutant.name);
-    MUTANTS.iter().filter(wanted).map(|mutant| look_for(options, mutant)).collect()
+    MUTANTS.iter().filter(wanted).map(|mutant| detect(options, mutant)).collect()
 }
 
-fn look_for(options: &Options, mutant: &Mutant) -> Result<MutantResult, String> {
+fn detect(options: &Options, mutant: &Mutant) -> Result<MutantResult, String> {
     let options = Options { scenario: mutant.scenario.to_owned(), ..options.clone() };
     let (mut seeds_needed, mut property) = (0, None);
     if mutant.name == UNSORTED {
         return compare(&options, mutant);
     }
-    farm::run(&options, Some(mutant.name), options.first..options.first + SEEDS_MAX, |result| {
+    pool::run(&options, Some(mutant.name), options.first..options.first + SEEDS_MAX, |result| {
         seeds_needed += 1;
         property = result.property;
         property.is_none()
@@ -267,7 +275,7 @@ fn compare(options: &Options, mutant: &Mutant) -> Result<MutantResult, String> {
     for seeds_needed in 1..=SEEDS_MAX {
         let seed = options.first + seeds_needed - 1;
         let mut hashes = Vec::new();
-        farm::run(&options, Some(mutant.name), [seed, seed].into_iter(), |result| {
+        pool::run(&options, Some(mutant.name), [seed, seed].into_iter(), |result| {
             hashes.push(result.hash);
             true
         })?;

@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replay_is_one_seed() {
+    fn replay_options_select_one_seed() {
         let Ok(Command::Run(options)) = parsed("--seeds 1 --seed 41 --minutes 10") else {
             panic!("expected a run command")
         };
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn one_mutant_is_enough_to_plant() {
+    fn naming_a_mutant_enables_mutants() {
         let Ok(Command::Run(options)) = parsed("--mutant equal-fence") else {
             panic!("expected a run command")
         };
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named() {
+    fn invalid_arguments_are_reported() {
         assert!(parsed("--seeds").unwrap_err().contains("needs a value"));
         assert!(parsed("--seeds many").unwrap_err().contains("needs a number"));
         assert!(parsed("--sneeze").unwrap_err().contains("--sneeze"));

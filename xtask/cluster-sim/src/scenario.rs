@@ -13,15 +13,15 @@ const SMALL_OUTBOX_BYTES: usize = 256;
 /// A named combination of fault classes and a workload.
 pub(crate) struct Scenario {
     pub(crate) name: &'static str,
-    pub(crate) what: &'static str,
+    pub(crate) description: &'static str,
     classes: &'static [Class],
     episodes_per_minute: f64,
-    beside: Beside,
+    activity: Activity,
 }
 
 /// The workload or operator activity that runs alongside the faults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Beside {
+enum Activity {
     Nothing,
     /// Workers are drained one at a time, and then returned to service.
     Drains,
@@ -43,7 +43,7 @@ enum Beside {
 const CONTROLS: usize = 3;
 
 /// The number of control nodes in the topics scenario. Four allow an even network split.
-const TALKING_CONTROLS: usize = 4;
+const TOPICS_CONTROLS: usize = 4;
 
 /// One in this many seeds adds the topics workload to a scenario that uses the default workload.
 const SEEDS_FOR_TOPICS: u64 = 4;
@@ -60,108 +60,108 @@ const BLACKOUT_AT: Duration = Duration::from_secs(75);
 pub(crate) const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "soak",
-        what: "every class of fault",
+        description: "every class of fault",
         classes: &Class::ALL,
         episodes_per_minute: 4.0,
-        beside: Beside::Drains,
+        activity: Activity::Drains,
     },
     Scenario {
         name: "calm",
-        what: "no faults",
+        description: "no faults",
         classes: &[],
         episodes_per_minute: 0.0,
-        beside: Beside::Nothing,
+        activity: Activity::Nothing,
     },
     Scenario {
         name: "moves",
-        what: "nodes leave gracefully and rejoin",
+        description: "nodes leave gracefully and rejoin",
         classes: &[Class::Leave],
         episodes_per_minute: 4.0,
-        beside: Beside::Nothing,
+        activity: Activity::Nothing,
     },
     Scenario {
         name: "crashes",
-        what: "processes and machines crash",
+        description: "processes and machines crash",
         classes: &[Class::Crash, Class::SilentCrash, Class::LostDisk],
         episodes_per_minute: 4.0,
-        beside: Beside::Nothing,
+        activity: Activity::Nothing,
     },
     Scenario {
         name: "restarts",
-        what: "workers and control nodes restart while others are paused",
+        description: "workers and control nodes restart while others are paused",
         classes: &[Class::Crash, Class::Pause, Class::Leave],
         episodes_per_minute: 12.0,
-        beside: Beside::Nothing,
+        activity: Activity::Nothing,
     },
     Scenario {
         name: "partitions",
-        what: "network partitions, including one-way and partial ones",
+        description: "network partitions, including one-way and partial ones",
         classes: &[Class::OneWay, Class::Partition, Class::PartialPartition],
         episodes_per_minute: 4.0,
-        beside: Beside::Nothing,
+        activity: Activity::Nothing,
     },
     Scenario {
         name: "weather",
-        what: "packets are lost, duplicated, reordered and delayed",
+        description: "packets are lost, duplicated, reordered and delayed",
         classes: &[Class::Loss, Class::Duplication, Class::Reordering, Class::Delay],
         episodes_per_minute: 6.0,
-        beside: Beside::Nothing,
+        activity: Activity::Nothing,
     },
     Scenario {
         name: "sleep",
-        what: "nodes pause or slow down, and clocks jump",
+        description: "nodes pause or slow down, and clocks jump",
         classes: &[Class::Pause, Class::Slow, Class::ClockJump],
         episodes_per_minute: 4.0,
-        beside: Beside::Nothing,
+        activity: Activity::Nothing,
     },
     Scenario {
         name: "drains",
-        what: "no faults; workers are drained and returned to service",
+        description: "no faults; workers are drained and returned to service",
         classes: &[],
         episodes_per_minute: 0.0,
-        beside: Beside::Drains,
+        activity: Activity::Drains,
     },
     Scenario {
         name: "jobs",
-        what: "finite jobs and rolling updates, while workers are disconnected and nodes leave and rejoin",
+        description: "finite jobs and rolling updates, while workers are disconnected and nodes leave and rejoin",
         classes: &[Class::Leave, Class::Duplication, Class::Reordering],
         episodes_per_minute: 3.0,
-        beside: Beside::JobLifecycles,
+        activity: Activity::JobLifecycles,
     },
     Scenario {
         name: "blackouts",
-        what: "all nodes stop and restart, with full or failing disks and clock jumps",
+        description: "all nodes stop and restart, with full or failing disks and clock jumps",
         classes: &[Class::DiskFull, Class::DiskFailure, Class::ClockJump],
         episodes_per_minute: 3.0,
-        beside: Beside::Blackouts,
+        activity: Activity::Blackouts,
     },
     Scenario {
         name: "topics",
-        what: "every class of fault, while applications on control nodes publish and subscribe",
+        description: "every class of fault, while applications on control nodes publish and subscribe",
         classes: &Class::ALL,
         episodes_per_minute: 8.0,
-        beside: Beside::Topics,
+        activity: Activity::Topics,
     },
     Scenario {
         name: "data",
-        what: "every class of fault, while applications on control nodes write replicated objects",
+        description: "every class of fault, while applications on control nodes write replicated objects",
         classes: &Class::ALL,
         episodes_per_minute: 6.0,
-        beside: Beside::Data,
+        activity: Activity::Data,
     },
     Scenario {
         name: "data-blackouts",
-        what: "all nodes stop and restart, while applications on control nodes write replicated objects",
+        description: "all nodes stop and restart, while applications on control nodes write replicated objects",
         classes: &[Class::Crash, Class::ClockJump],
         episodes_per_minute: 3.0,
-        beside: Beside::DataBlackouts,
+        activity: Activity::DataBlackouts,
     },
     Scenario {
         name: "data-damage",
-        what: "bytes are flipped, files are truncated, and disks are emptied and rolled back",
+        description: "bytes are flipped, files are truncated, and disks are emptied and rolled back",
         classes: &[],
         episodes_per_minute: 0.0,
-        beside: Beside::DiskDamage,
+        activity: Activity::DiskDamage,
     },
 ];
 
@@ -179,28 +179,29 @@ impl Scenario {
             config.jobs.outbox_bytes_max = SMALL_OUTBOX_BYTES;
         }
         let sim = cluster().config(config).faults(faults).fault_time(fault_time);
-        if self.beside == Beside::Topics {
-            return sim.controls(TALKING_CONTROLS).topics();
+        if self.activity == Activity::Topics {
+            return sim.controls(TOPICS_CONTROLS).topics();
         }
-        if matches!(self.beside, Beside::Data | Beside::DataBlackouts) {
+        if matches!(self.activity, Activity::Data | Activity::DataBlackouts) {
             return sim.controls(CONTROLS).workers(6).data();
         }
-        if self.beside == Beside::DiskDamage {
+        if self.activity == Activity::DiskDamage {
             return sim.controls(CONTROLS).workers(4).damaged_disks();
         }
-        if self.beside == Beside::JobLifecycles {
+        if self.activity == Activity::JobLifecycles {
             return sim.controls(CONTROLS).workers(6).job_lifecycles();
         }
         let sim = sim.controls(CONTROLS).workers(6).probed().supervised();
         let sim = if seed.is_multiple_of(SEEDS_FOR_TOPICS) { sim.topics() } else { sim };
-        if self.beside == Beside::Drains { sim.drained() } else { sim }
+        if self.activity == Activity::Drains { sim.drained() } else { sim }
     }
 
     /// Runs the scenario's scripted blackouts, if any, and waits until `fault_time` has elapsed.
     async fn play(&self, cluster: Cluster, seed: u64, fault_time: Duration) {
         let until = async |time: Duration| cluster.sleep(time.saturating_sub(cluster.elapsed())).await;
         let mut begin = Duration::ZERO;
-        while matches!(self.beside, Beside::Blackouts | Beside::DataBlackouts) && begin + ROUND <= fault_time
+        while matches!(self.activity, Activity::Blackouts | Activity::DataBlackouts)
+            && begin + ROUND <= fault_time
         {
             until(begin + DISKS_FULL_AT).await;
             for control in 1..=CONTROLS {

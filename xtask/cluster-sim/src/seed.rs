@@ -78,15 +78,15 @@ fn run(options: &Options, scenario: &Scenario, seed: u64) -> Result<(), String> 
     let report = scenario.run(seed, options.minutes, options.mutants);
     let mut result = SeedResult::from(&report);
     if !report.is_good() && !options.mutants {
-        tell(&SeedResult { is_explained_later: true, ..result.clone() })?;
+        send(&SeedResult { is_explained_later: true, ..result.clone() })?;
         let shorter = scenario.shrink(&report, options.minutes);
         let numbers: Vec<String> = shorter.episodes.iter().map(|(number, _)| number.to_string()).collect();
         (result.explanation, result.only) = (Some(explain(&shorter)), Some(numbers.join(",")));
     }
-    tell(&result)
+    send(&result)
 }
 
-fn tell(result: &SeedResult) -> Result<(), String> {
+fn send(result: &SeedResult) -> Result<(), String> {
     let text = serde_json::to_string(result).map_err(|error| error.to_string())?;
     let mut out = stdout().lock();
     writeln!(out, "{text}").and_then(|()| out.flush()).map_err(|error| error.to_string())

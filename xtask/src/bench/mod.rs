@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use crate::Workspace;
-use crate::cargo::{become_it, cargo};
+use crate::cargo::{cargo, exec};
 
 /// Builds and runs the benchmark with `arguments`. On Unix this replaces the process, and returns only on
 /// error.
@@ -28,13 +28,13 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     if !stderr().is_terminal() {
         command.arg("--quiet");
     }
-    become_it(command.arg("--").args(from_here(arguments, &here)))
+    exec(command.arg("--").args(with_absolute_paths(arguments, &here)))
 }
 
 /// Returns whether the arguments select a row that runs the demo.
 fn wants_demo(arguments: &[String]) -> bool {
     let rows: Vec<&String> = std::iter::zip(arguments, arguments.iter().skip(1))
-        .filter(|(word, _)| *word == "--row")
+        .filter(|(option, _)| *option == "--row")
         .map(|(_, row)| row)
         .collect();
     rows.is_empty() || rows.iter().any(|row| row.starts_with("no_udp") || "no_udp".starts_with(row.as_str()))
@@ -42,14 +42,14 @@ fn wants_demo(arguments: &[String]) -> bool {
 
 /// Returns the arguments with their paths made absolute, because cargo runs a benchmark in its package's
 /// directory.
-fn from_here(arguments: &[String], here: &Path) -> Vec<String> {
+fn with_absolute_paths(arguments: &[String], here: &Path) -> Vec<String> {
     let mut is_path = false;
-    let whole = arguments.iter().map(|argument| {
+    let absolute = arguments.iter().map(|argument| {
         let path = is_path.then(|| here.join(argument).to_string_lossy().into_owned());
         is_path = ["--json", "--docs"].contains(&argument.as_str());
         path.unwrap_or_else(|| argument.clone())
     });
-    whole.collect()
+    absolute.collect()
 }
 
 #[cfg(test)]
@@ -57,17 +57,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_demonstration_is_built_for_its_row() {
-        let wants =
-            |words: &str| wants_demo(&words.split_whitespace().map(str::to_owned).collect::<Vec<_>>());
+    fn demo_is_built_only_for_its_rows() {
+        let wants = |line: &str| wants_demo(&line.split_whitespace().map(str::to_owned).collect::<Vec<_>>());
         assert!(wants("--rounds 3") && wants("--row bulk --row no_udp/tls") && wants("--row no"));
         assert!(!wants("--row bulk") && !wants("--rounds 3 --row calls_64"));
     }
 
     #[test]
-    fn paths_are_those_of_who_asks() {
+    fn relative_paths_are_resolved_against_the_current_directory() {
         let given = ["--row", "bulk", "--json", "rows.json", "--docs", "/elsewhere", "--check"];
-        let told = from_here(&given.map(str::to_owned), Path::new("/here"));
-        assert_eq!(told, ["--row", "bulk", "--json", "/here/rows.json", "--docs", "/elsewhere", "--check"]);
+        let resolved = with_absolute_paths(&given.map(str::to_owned), Path::new("/here"));
+        assert_eq!(
+            resolved,
+            ["--row", "bulk", "--json", "/here/rows.json", "--docs", "/elsewhere", "--check"]
+        );
     }
 }

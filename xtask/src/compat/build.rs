@@ -24,8 +24,8 @@ pub(super) fn source(workspace: &Workspace, revision: &str) -> Result<Source, St
         "--short=12",
         &format!("{revision}^{{commit}}"),
     ]))?;
-    let folder = workspace.target.join("compat").join(name.trim());
-    let source = Source { files: folder.join("source"), target: folder.join("target") };
+    let directory = workspace.target.join("compat").join(name.trim());
+    let source = Source { files: directory.join("source"), target: directory.join("target") };
     if !source.files.join("Cargo.toml").exists() {
         fs::create_dir_all(&source.files)
             .map_err(|error| format!("cannot create {}: {error}", source.files.display()))?;
@@ -42,40 +42,42 @@ pub(super) fn source(workspace: &Workspace, revision: &str) -> Result<Source, St
 }
 
 /// Builds the `phalanx` executable of an earlier version, and returns its path.
-pub(super) fn program_of(source: &Source) -> Result<PathBuf, String> {
+pub(super) fn old_program(source: &Source) -> Result<PathBuf, String> {
     build(&source.files, &source.target)
 }
 
 /// Builds the current `phalanx` executable, and returns its path.
-pub(super) fn program(workspace: &Workspace) -> Result<PathBuf, String> {
+pub(super) fn current_program(workspace: &Workspace) -> Result<PathBuf, String> {
     build(&workspace.root, &workspace.target)
 }
 
-fn build(folder: &Path, target: &Path) -> Result<PathBuf, String> {
-    run(cargo(folder).args(["build", "--locked", "--package", "phalanx-cli", "--target-dir"]).arg(target))?;
+fn build(directory: &Path, target: &Path) -> Result<PathBuf, String> {
+    run(cargo(directory)
+        .args(["build", "--locked", "--package", "phalanx-cli", "--target-dir"])
+        .arg(target))?;
     Ok(target.join("debug").join(format!("phalanx{}", std::env::consts::EXE_SUFFIX)))
 }
 
 /// Builds and runs the examples of an earlier version against the current crates. Each must compile unchanged
 /// and exit successfully.
 pub(super) fn examples(workspace: &Workspace, source: &Source) -> Result<(), String> {
-    let folder = workspace.target.join("compat/examples");
+    let directory = workspace.target.join("compat/examples");
     // An earlier run may have left the examples of another version.
-    let _ = fs::remove_dir_all(&folder);
-    copy(&source.files.join("examples"), &folder.join("examples"))?;
+    let _ = fs::remove_dir_all(&directory);
+    copy(&source.files.join("examples"), &directory.join("examples"))?;
     let read = |path: PathBuf| {
         fs::read_to_string(&path).map_err(|error| format!("cannot read {}: {error}", path.display()))
     };
     let write = |name: &str, text: String| {
-        fs::write(folder.join(name), text)
+        fs::write(directory.join(name), text)
             .map_err(|error| format!("cannot write {name} for the examples: {error}"))
     };
     write("Cargo.toml", manifest(&read(source.files.join("Cargo.toml"))?, &workspace.root))?;
     write("Cargo.lock", read(workspace.root.join("Cargo.lock"))?)?;
-    run(cargo(&folder)
+    run(cargo(&directory)
         .args(["build", "--package", "examples", "--bins", "--target-dir"])
         .arg(&workspace.target))?;
-    for name in programs(&folder.join("examples"))? {
+    for name in programs(&directory.join("examples"))? {
         println!("    {name}");
         let program = workspace.target.join("debug").join(&name);
         run(Command::new(program).stdin(Stdio::null()).stdout(Stdio::null()))?;
@@ -85,19 +87,19 @@ pub(super) fn examples(workspace: &Workspace, source: &Source) -> Result<(), Str
 
 /// Rewrites the earlier version's workspace manifest so that the examples are its only member. It keeps their
 /// dependencies and features, but points the paths at the current crates under `root`.
-fn manifest(theirs: &str, root: &Path) -> String {
+fn manifest(old: &str, root: &Path) -> String {
     let line = |line: &str| match line {
         line if line.starts_with("members = ") => "members = [\"examples\"]".to_owned(),
         line if line.starts_with("exclude = ") => String::new(),
         line => line.replace("path = \"", &format!("path = \"{}/", root.display())),
     };
-    theirs.lines().map(line).collect::<Vec<_>>().join("\n")
+    old.lines().map(line).collect::<Vec<_>>().join("\n")
 }
 
 /// Returns the sorted names of the examples in `directory`.
-fn programs(folder: &Path) -> Result<Vec<String>, String> {
+fn programs(directory: &Path) -> Result<Vec<String>, String> {
     let entries =
-        fs::read_dir(folder).map_err(|error| format!("cannot read {}: {error}", folder.display()))?;
+        fs::read_dir(directory).map_err(|error| format!("cannot read {}: {error}", directory.display()))?;
     let paths = entries.flatten().map(|entry| entry.path());
     let sources = paths.filter(|path| path.extension().is_some_and(|extension| extension == "rs"));
     let mut names: Vec<String> =
@@ -111,9 +113,9 @@ fn copy(from: &Path, to: &Path) -> Result<(), String> {
     run(Command::new("cp").arg("-R").arg(from.join(".")).arg(to))
 }
 
-fn git(folder: &Path) -> Command {
+fn git(directory: &Path) -> Command {
     let mut command = Command::new("git");
-    command.arg("-C").arg(folder);
+    command.arg("-C").arg(directory);
     command
 }
 
@@ -135,9 +137,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_examples_are_the_only_members_and_find_the_crates() {
-        let theirs = "[workspace]\nmembers = [\"crates/*\", \"xtask\"]\nexclude = [\"fuzz\"]\n[workspace.dependencies]\nphalanx = { path = \"crates/phalanx\" }";
+    fn manifest_has_only_the_examples_and_uses_the_current_crates() {
+        let old = "[workspace]\nmembers = [\"crates/*\", \"xtask\"]\nexclude = [\"fuzz\"]\n[workspace.dependencies]\nphalanx = { path = \"crates/phalanx\" }";
         let expected = "[workspace]\nmembers = [\"examples\"]\n\n[workspace.dependencies]\nphalanx = { path = \"/w/crates/phalanx\" }";
-        assert_eq!(manifest(theirs, Path::new("/w")), expected);
+        assert_eq!(manifest(old, Path::new("/w")), expected);
     }
 }

@@ -6,13 +6,13 @@
 
 mod build;
 mod node;
-mod story;
+mod upgrade;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use crate::Workspace;
-use story::Order;
+use upgrade::Order;
 
 /// The command-line options of `cargo xtask compat`.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -28,8 +28,8 @@ struct Options {
 /// The `phalanx` executables of the earlier and the current version.
 #[derive(Debug, Clone)]
 struct Programs {
-    before: PathBuf,
-    now: PathBuf,
+    old: PathBuf,
+    new: PathBuf,
 }
 
 /// Runs the task. Stops at the first failed check.
@@ -37,14 +37,14 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     let options = parse(arguments)?;
     let workspace = Workspace::load()?;
     let source = build::source(&workspace, &options.revision)?;
-    let before = match &options.program {
+    let old = match &options.program {
         Some(program) => program.clone(),
-        None => build::program_of(&source)?,
+        None => build::old_program(&source)?,
     };
-    let programs = Programs { before, now: build::program(&workspace)? };
+    let programs = Programs { old, new: build::current_program(&workspace)? };
     for order in [Order::ControlsFirst, Order::WorkersFirst] {
         println!("==> upgrading a cluster from {}, {order}", options.revision);
-        story::run(&programs, order)?;
+        upgrade::run(&programs, order)?;
     }
     if !options.without_examples {
         println!("==> running the examples of {} with the current crates", options.revision);
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn a_revision_must_be_named_once() {
+    fn exactly_one_revision_is_required() {
         let options = parsed("1a76be2 --program old/phalanx").unwrap();
         assert_eq!((options.revision.as_str(), options.program), ("1a76be2", Some("old/phalanx".into())));
         assert!(parsed("--without-examples").unwrap_err().contains("needs the revision"));

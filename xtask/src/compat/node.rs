@@ -9,34 +9,34 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 /// How long to wait for a condition on a busy machine, and the interval between checks.
-const PATIENCE: Duration = Duration::from_secs(90);
-const PAUSE: Duration = Duration::from_millis(250);
+const TIMEOUT: Duration = Duration::from_secs(90);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A cluster's directory. It holds the secret, and each node's data directory, socket and log.
 #[derive(Debug)]
-pub(super) struct Place(pub(super) PathBuf);
+pub(super) struct ClusterDir(pub(super) PathBuf);
 
 /// The exit code and output of a CLI command.
-pub(super) struct Said {
+pub(super) struct CommandOutput {
     pub(super) code: Option<i32>,
     pub(super) out: String,
     err: String,
 }
 
-impl fmt::Display for Said {
+impl fmt::Display for CommandOutput {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let code = self.code.map_or("a signal".to_owned(), |code| format!("code {code}"));
         write!(f, "the command exited with {code}: {}{}", self.out, self.err.trim_end())
     }
 }
 
-impl Said {
+impl CommandOutput {
     pub(super) fn json(&self) -> Option<Value> {
         serde_json::from_str(&self.out).ok().filter(|_| self.code == Some(0))
     }
 }
 
-impl Place {
+impl ClusterDir {
     pub(super) fn command(&self, program: &Path, arguments: &[&str]) -> Command {
         let mut command = Command::new(program);
         command.current_dir(&self.0).args(arguments).stdin(Stdio::null());
@@ -44,11 +44,11 @@ impl Place {
     }
 
     /// Runs a command in the cluster's directory, and returns its output.
-    pub(super) fn ask(&self, program: &Path, arguments: &[&str]) -> Result<Said, String> {
+    pub(super) fn run(&self, program: &Path, arguments: &[&str]) -> Result<CommandOutput, String> {
         let output = self.command(program, arguments).output();
         let output = output.map_err(|error| format!("cannot run {}: {error}", program.display()))?;
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        Ok(Said { code: output.status.code(), out: text(&output.stdout), err: text(&output.stderr) })
+        Ok(CommandOutput { code: output.status.code(), out: text(&output.stdout), err: text(&output.stderr) })
     }
 
     pub(super) fn write(&self, name: &str, text: &str) -> Result<(), String> {
@@ -69,15 +69,15 @@ pub(super) struct Node {
 impl Node {
     /// Starts an agent with the configuration file `NAME.toml`.
     pub(super) fn start(
-        place: &Place,
+        directory: &ClusterDir,
         program: &Path,
         name: &'static str,
         is_new: bool,
     ) -> Result<Self, String> {
         let configuration = format!("{name}.toml");
-        let log = File::options().create(true).append(true).open(place.0.join(format!("{name}.log")));
+        let log = File::options().create(true).append(true).open(directory.0.join(format!("{name}.log")));
         let log = log.map_err(|error| format!("cannot open the log of {name}: {error}"))?;
-        let mut command = place.command(program, &["agent", "--config", &configuration]);
+        let mut command = directory.command(program, &["agent", "--config", &configuration]);
         let process = command.stdout(Stdio::null()).stderr(log).spawn();
         let process = process.map_err(|error| format!("cannot run {}: {error}", program.display()))?;
         Ok(Self { name, is_new, process })
@@ -85,9 +85,9 @@ impl Node {
 
     /// Stops the agent with `SIGTERM`, as a service manager does, and waits for it to exit.
     pub(super) fn stop(&mut self) -> Result<(), String> {
-        let number = self.process.id().to_string();
-        let told = Command::new("kill").args(["-TERM", &number]).status();
-        told.map_err(|error| format!("cannot run kill: {error}"))?;
+        let pid = self.process.id().to_string();
+        let signalled = Command::new("kill").args(["-TERM", &pid]).status();
+        signalled.map_err(|error| format!("cannot run kill: {error}"))?;
         eventually(&format!("{} stops", self.name), || match self.process.try_wait() {
             Ok(Some(status)) if status.success() => Ok(()),
             Ok(Some(status)) => Err(format!("the agent failed: {status}")),
@@ -107,15 +107,15 @@ impl Drop for Node {
 
 /// Polls `check` until it succeeds. After `TIMEOUT`, returns an error with `what` and the last failure.
 #[expect(clippy::disallowed_methods, reason = "waits for real processes in real time")]
-pub(super) fn eventually<T>(what: &str, mut look: impl FnMut() -> Result<T, String>) -> Result<T, String> {
-    let deadline = Instant::now() + PATIENCE;
+pub(super) fn eventually<T>(what: &str, mut check: impl FnMut() -> Result<T, String>) -> Result<T, String> {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        match look() {
+        match check() {
             Ok(found) => return Ok(found),
             Err(why) if Instant::now() >= deadline => {
-                return Err(format!("check \"{what}\" did not pass within {PATIENCE:?}: {why}"));
+                return Err(format!("check \"{what}\" did not pass within {TIMEOUT:?}: {why}"));
             }
-            Err(_) => std::thread::sleep(PAUSE),
+            Err(_) => std::thread::sleep(POLL_INTERVAL),
         }
     }
 }

@@ -16,7 +16,7 @@ pub(super) fn packages(workspace: &Workspace) -> Result<Vec<String>, String> {
     if files.is_empty() {
         files = git(root, &["show", "--name-only", "--format=", "HEAD"])?;
     }
-    Ok(holding(workspace, &files))
+    Ok(packages_containing(workspace, &files))
 }
 
 /// Runs git, and returns the lines of its output.
@@ -33,13 +33,13 @@ fn git(root: &Path, arguments: &[&str]) -> Result<Vec<String>, String> {
 const READS_PAGES: &str = "phalanx-cli";
 
 /// Returns the packages that contain `files`. With nested packages, a file belongs to the innermost one.
-fn holding(workspace: &Workspace, files: &[String]) -> Vec<String> {
+fn packages_containing(workspace: &Workspace, files: &[String]) -> Vec<String> {
     let owner = |file: &String| {
         if file.starts_with("docs/") || file.ends_with(".md") && !file.contains('/') {
             return workspace.packages.iter().find(|package| package.name == READS_PAGES);
         }
-        let is_in = |package: &&Package| Path::new(file).starts_with(workspace.folder(package));
-        workspace.packages.iter().filter(is_in).max_by_key(|package| workspace.folder(package).len())
+        let is_in = |package: &&Package| Path::new(file).starts_with(workspace.directory(package));
+        workspace.packages.iter().filter(is_in).max_by_key(|package| workspace.directory(package).len())
     };
     let names: BTreeSet<&str> = files.iter().filter_map(owner).map(|package| package.name.as_str()).collect();
     names.into_iter().map(str::to_owned).collect()
@@ -51,7 +51,7 @@ mod tests {
     use crate::workspace::tests::{package, workspace};
 
     #[test]
-    fn a_file_belongs_to_the_innermost_package() {
+    fn file_belongs_to_the_innermost_package() {
         let outer = package("tool", &[]);
         let inner = Package {
             name: "part".to_owned(),
@@ -62,15 +62,15 @@ mod tests {
         let files =
             ["crates/tool/part/src/lib.rs", "crates/tool/README.md", "README.md", "crates/toolbox/a.rs"];
         let files = files.map(str::to_owned);
-        assert_eq!(holding(&workspace, &files), ["part", "tool"]);
-        assert_eq!(holding(&workspace, &files[2..]), Vec::<String>::new());
+        assert_eq!(packages_containing(&workspace, &files), ["part", "tool"]);
+        assert_eq!(packages_containing(&workspace, &files[2..]), Vec::<String>::new());
     }
 
     #[test]
-    fn a_page_belongs_to_the_tests_that_read_it() {
+    fn documentation_page_belongs_to_the_package_that_tests_it() {
         let workspace = workspace(vec![package(READS_PAGES, &[]), package("other", &[])]);
         for page in ["README.md", "docs/reference/cli.md"] {
-            assert_eq!(holding(&workspace, &[page.to_owned()]), [READS_PAGES]);
+            assert_eq!(packages_containing(&workspace, &[page.to_owned()]), [READS_PAGES]);
         }
     }
 }

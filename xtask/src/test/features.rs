@@ -89,24 +89,24 @@ mod tests {
     }
 
     #[test]
-    fn a_crate_without_features_is_built_once() {
+    fn crate_without_features_is_built_once() {
         assert_eq!(sets(&[]), [Default]);
         assert_eq!(sets(&[("default", &[])]), [Default]);
     }
 
     #[test]
-    fn a_default_that_is_all_is_not_built_twice() {
+    fn default_with_all_features_is_not_built_twice() {
         assert_eq!(sets(&[("default", &["x"]), ("x", &["dep:tokio", "y"]), ("y", &[])]), [None, Default]);
     }
 
     #[test]
-    fn what_the_default_leaves_out_is_built_too() {
+    fn non_default_features_are_built_too() {
         assert_eq!(sets(&[("default", &["x"]), ("x", &[]), ("y", &["x"])]), [None, Default, All]);
         assert_eq!(sets(&[("x", &[])]), [Default, All]);
     }
 
     #[test]
-    fn a_compiler_is_left_to_the_full_run() {
+    fn compiler_features_are_left_to_the_full_run() {
         let package = with(&[("default", &[]), ("files", &[]), ("kv", &[]), ("wasm", &[])]);
         assert_eq!(distinct_sets(&package), [Default, Light]);
         assert_eq!(Light.argument(&package), "--features files,kv");

@@ -5,82 +5,84 @@
 use std::path::Path;
 use std::process::{Command as Process, Stdio};
 
-use super::left_out::Tests;
+use super::skipped::Tests;
 
 /// A capability that not every machine has, and the tests that need it.
 #[derive(Debug)]
-struct Right {
-    is_given: fn() -> bool,
+struct Capability {
+    is_available: fn() -> bool,
     /// The reason that is reported when the tests are skipped.
-    refused: &'static str,
+    skip_reason: &'static str,
     tests: &'static [Tests],
 }
 
-const RIGHTS: &[Right] = &[
-    Right {
-        is_given: can_make_namespaces,
-        refused: "cannot create a network namespace (run as root)",
+const CAPABILITIES: &[Capability] = &[
+    Capability {
+        is_available: can_make_namespaces,
+        skip_reason: "cannot create a network namespace (run as root)",
         tests: &[Tests::Binary("multicast_netns"), Tests::Binary("namespaces")],
     },
-    Right {
-        is_given: can_translate_addresses,
-        refused: "cannot create a NAT router (run as root; Debian: apt-get install iptables)",
-        tests: &[Tests::Within("whereabouts::behind_routers")],
+    Capability {
+        is_available: can_translate_addresses,
+        skip_reason: "cannot create a NAT router (run as root; Debian: apt-get install iptables)",
+        tests: &[Tests::Within("advertised_address::behind_routers")],
     },
-    Right {
-        is_given: can_run_containers,
-        refused: "cannot run containers (run as root)",
+    Capability {
+        is_available: can_run_containers,
+        skip_reason: "cannot run containers (run as root)",
         tests: &[Tests::Binary("docker")],
     },
-    Right {
-        is_given: has_podman,
-        refused: "podman is missing (Debian: apt-get install podman)",
+    Capability {
+        is_available: has_podman,
+        skip_reason: "podman is missing (Debian: apt-get install podman)",
         tests: &[Tests::Within("podman::")],
     },
-    Right {
-        is_given: can_mount,
-        refused: "cannot mount a file system (run as root)",
-        tests: &[Tests::Binary("disks"), Tests::Within("files::going_on::a_full_disk")],
+    Capability {
+        is_available: can_mount,
+        skip_reason: "cannot mount a file system (run as root)",
+        tests: &[Tests::Binary("disks"), Tests::Within("files::resume::a_full_disk")],
     },
-    Right {
-        is_given: can_group,
-        refused: "cannot create a version 1 cgroup (run as root)",
+    Capability {
+        is_available: can_create_cgroups,
+        skip_reason: "cannot create a version 1 cgroup (run as root)",
         tests: &[
             Tests::Within("process::cgroups::"),
             Tests::Within("limits::a_limit_that_the_daemon_cannot_hold"),
         ],
     },
-    Right {
-        is_given: can_count_processes,
-        refused: "cannot create a cgroup with the pids controller (run as root)",
-        tests: &[Tests::Within("process::permits::in_control_groups")],
+    Capability {
+        is_available: can_count_processes,
+        skip_reason: "cannot create a cgroup with the pids controller (run as root)",
+        tests: &[Tests::Within("process::permissions::in_control_groups")],
     },
-    Right {
-        is_given: is_root,
-        refused: "cannot run programs as another user (run as root)",
-        tests: &[Tests::Within("process::permits::as_another_user")],
+    Capability {
+        is_available: is_root,
+        skip_reason: "cannot run programs as another user (run as root)",
+        tests: &[Tests::Within("process::permissions::as_another_user")],
     },
-    Right {
-        is_given: has_systemd,
-        refused: "systemd-analyze is missing (Debian: apt-get install systemd)",
+    Capability {
+        is_available: has_systemd,
+        skip_reason: "systemd-analyze is missing (Debian: apt-get install systemd)",
         tests: &[Tests::Within("units::systemd_finds_nothing_wrong")],
     },
-    Right {
-        is_given: can_start_machines,
-        refused: "cannot run systemd as PID 1 of a namespace (run as root; Debian: apt-get install systemd)",
+    Capability {
+        is_available: can_boot_systemd,
+        skip_reason: "cannot run systemd as PID 1 of a namespace (run as root; Debian: apt-get install systemd)",
         tests: &[Tests::Within("boot::")],
     },
-    Right {
-        is_given: has_node,
-        refused: "node is missing (Debian: apt-get install nodejs)",
+    Capability {
+        is_available: has_node,
+        skip_reason: "node is missing (Debian: apt-get install nodejs)",
         tests: &[Tests::Within("boot::programs_that_compile")],
     },
 ];
 
 /// Returns the tests that this machine cannot run, each with the reason.
-pub(super) fn refused() -> impl Iterator<Item = (Tests, String)> {
-    let refused = RIGHTS.iter().filter(|right| !(right.is_given)());
-    refused.flat_map(|right| right.tests.iter().map(|tests| (*tests, right.refused.to_owned())))
+pub(super) fn unsupported_tests() -> impl Iterator<Item = (Tests, String)> {
+    let unsupported_tests = CAPABILITIES.iter().filter(|capability| !(capability.is_available)());
+    unsupported_tests.flat_map(|capability| {
+        capability.tests.iter().map(|tests| (*tests, capability.skip_reason.to_owned()))
+    })
 }
 
 fn can_make_namespaces() -> bool {
@@ -103,19 +105,21 @@ fn can_mount() -> bool {
 }
 
 /// Returns whether a version 1 cgroup can be created for each controller that the tests use.
-fn can_group() -> bool {
-    ["memory", "pids", "cpu"].iter().all(|controller| can_group_in(&format!("/sys/fs/cgroup/{controller}")))
+fn can_create_cgroups() -> bool {
+    ["memory", "pids", "cpu"]
+        .iter()
+        .all(|controller| can_create_cgroup_in(&format!("/sys/fs/cgroup/{controller}")))
 }
 
 /// Returns whether a cgroup with the pids controller can be created. With cgroup v2, the root must delegate
 /// that controller.
 fn can_count_processes() -> bool {
-    let handed_down = std::fs::read_to_string("/sys/fs/cgroup/cgroup.subtree_control").unwrap_or_default();
-    can_group_in("/sys/fs/cgroup/pids")
-        || (handed_down.split_whitespace().any(|name| name == "pids") && can_group_in("/sys/fs/cgroup"))
+    let delegated = std::fs::read_to_string("/sys/fs/cgroup/cgroup.subtree_control").unwrap_or_default();
+    can_create_cgroup_in("/sys/fs/cgroup/pids")
+        || (delegated.split_whitespace().any(|name| name == "pids") && can_create_cgroup_in("/sys/fs/cgroup"))
 }
 
-fn can_group_in(hierarchy: &str) -> bool {
+fn can_create_cgroup_in(hierarchy: &str) -> bool {
     let group = format!("{hierarchy}/phalanx-try-{}", std::process::id());
     std::fs::create_dir(&group).and_then(|()| std::fs::remove_dir(&group)).is_ok()
 }
@@ -140,13 +144,13 @@ fn has_node() -> bool {
 }
 
 /// Returns whether systemd can boot in a set of namespaces, by trying the setup in temporary ones.
-fn can_start_machines() -> bool {
+fn can_boot_systemd() -> bool {
     let mount =
         "mount -t cgroup2 cgroup2 /mnt && mount -t tmpfs tmpfs /run && /lib/systemd/systemd --version";
     let groups = ["/sys/fs/cgroup/unified", "/sys/fs/cgroup"];
     let version_2 = groups.iter().find(|group| Path::new(group).join("cgroup.controllers").exists());
     let unshare = ["--mount", "--pid", "--cgroup", "--uts", "--ipc", "--net", "--fork", "--mount-proc"];
-    version_2.is_some_and(|group| can_group_in(group))
+    version_2.is_some_and(|group| can_create_cgroup_in(group))
         && succeeds(Process::new("unshare").args(unshare).args(["sh", "-c", mount]))
 }
 
@@ -173,6 +177,6 @@ fn can_run_containers() -> bool {
 }
 
 fn succeeds(command: &mut Process) -> bool {
-    let silent = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    silent.status().is_ok_and(|status| status.success())
+    let quiet = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    quiet.status().is_ok_and(|status| status.success())
 }

@@ -6,12 +6,12 @@
 
 mod changed;
 mod features;
-mod left_out;
 mod machine;
 mod nextest;
 mod plan;
 mod process;
 mod servers;
+mod skipped;
 mod step;
 mod tally;
 
@@ -29,7 +29,7 @@ enum Scope {
     Quick,
     /// The checks that continuous integration runs.
     #[default]
-    Usual,
+    Standard,
     /// The standard checks, plus slow ones that take about an hour.
     Full,
 }
@@ -73,7 +73,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     let tools = plan::Tools::find(&workspace.root);
     let steps = match options.scope {
         Scope::Quick => plan::quick(&changed::packages(&workspace)?, &tools),
-        Scope::Usual => plan::steps(&workspace, &tools),
+        Scope::Standard => plan::steps(&workspace, &tools),
         Scope::Full => plan::full(&workspace, &tools),
     };
     let steps = chosen(steps, &options.only)?;

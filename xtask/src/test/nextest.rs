@@ -24,7 +24,7 @@ mod tests {
     use crate::Workspace;
 
     #[test]
-    fn the_settings_are_where_we_say() {
+    fn settings_file_exists() {
         let root = Workspace::load().expect("the tests run inside the workspace").root;
         assert!(root.join(SETTINGS).exists());
     }

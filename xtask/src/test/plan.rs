@@ -5,8 +5,8 @@ use std::path::Path;
 use std::process::{Command as Process, Stdio};
 
 use super::features::{FeatureSet, brings_compiler, distinct_sets};
-use super::left_out::{self, LeftOut};
 use super::nextest;
+use super::skipped::{self, SkippedTests};
 use super::step::{Action, Command, Step};
 use crate::Workspace;
 use crate::cargo::cargo;
@@ -19,7 +19,7 @@ pub(super) struct Tools {
     deny: bool,
     cxx: bool,
     /// The tests that cannot run on this machine.
-    left_out: Vec<LeftOut>,
+    skipped: Vec<SkippedTests>,
 }
 
 impl Tools {
@@ -27,17 +27,17 @@ impl Tools {
     pub(super) fn find(root: &Path) -> Self {
         let cxx = env::var_os("CXX").unwrap_or_else(|| "c++".into());
         Self {
-            nextest: answers(cargo(root).args(["nextest", "--version"])),
-            deny: answers(cargo(root).args(["deny", "--version"])),
-            cxx: answers(Process::new(cxx).arg("--version")),
-            left_out: left_out::find(),
+            nextest: succeeds(cargo(root).args(["nextest", "--version"])),
+            deny: succeeds(cargo(root).args(["deny", "--version"])),
+            cxx: succeeds(Process::new(cxx).arg("--version")),
+            skipped: skipped::find(),
         }
     }
 }
 
-fn answers(command: &mut Process) -> bool {
-    let silent = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    silent.status().is_ok_and(|status| status.success())
+fn succeeds(command: &mut Process) -> bool {
+    let quiet = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    quiet.status().is_ok_and(|status| status.success())
 }
 
 /// The clippy arguments for all code, including tests. It uses all features, as the test build does, so that
@@ -55,9 +55,10 @@ pub(super) fn steps(workspace: &Workspace, tools: &Tools) -> Vec<Step> {
         step("test", Action::Tests(tests(workspace, tools))),
     ];
     steps.extend(
-        tools.left_out.iter().map(|left_out| {
-            step(&format!("test of {}", left_out.tests), Action::Skip(left_out.reason.clone()))
-        }),
+        tools
+            .skipped
+            .iter()
+            .map(|skipped| step(&format!("test of {}", skipped.tests), Action::Skip(skipped.reason.clone()))),
     );
     steps.push(step("doctest", Action::Tests(Command::cargo("test --workspace --doc --no-fail-fast"))));
     steps.extend(alone(workspace));
@@ -138,9 +139,8 @@ fn tests(workspace: &Workspace, tools: &Tools) -> Command {
         );
         command.arguments.push(nextest::tool_configuration(&workspace.root));
         command.arguments.push(format!("--test-threads={}", nextest::threads()));
-        if !tools.left_out.is_empty() {
-            let filters: Vec<String> =
-                tools.left_out.iter().map(|left_out| left_out.tests.filter()).collect();
+        if !tools.skipped.is_empty() {
+            let filters: Vec<String> = tools.skipped.iter().map(|skipped| skipped.tests.filter()).collect();
             command.arguments.push("--filterset".to_owned());
             command.arguments.push(format!("not ({})", filters.join(" or ")));
         }
@@ -186,7 +186,7 @@ fn documentation() -> Command {
     let mut command = Command::cargo(
         "doc --workspace --exclude phalanx-cli --no-deps --all-features --lib --bins --examples",
     );
-    command.variables.push(("RUSTDOCFLAGS", "-D warnings"));
+    command.env.push(("RUSTDOCFLAGS", "-D warnings"));
     command
 }
 
@@ -222,8 +222,8 @@ mod tests {
     use super::*;
     use crate::workspace::tests::{package, workspace};
 
-    const ALL: Tools = Tools { nextest: true, deny: true, cxx: true, left_out: Vec::new() };
-    const NONE: Tools = Tools { nextest: false, deny: false, cxx: false, left_out: Vec::new() };
+    const ALL: Tools = Tools { nextest: true, deny: true, cxx: true, skipped: Vec::new() };
+    const NONE: Tools = Tools { nextest: false, deny: false, cxx: false, skipped: Vec::new() };
 
     fn listed(tools: &Tools) -> Vec<String> {
         let mut jobs = package("phalanx-jobs", &["phalanx-base"]);
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cheap_comes_first() {
+    fn cheap_steps_come_first() {
         let names: Vec<String> =
             listed(&ALL).iter().map(|line| line[..line.find(':').unwrap_or(0)].to_owned()).collect();
         let expected = [
@@ -264,23 +264,23 @@ mod tests {
     }
 
     #[test]
-    fn without_nextest_the_tests_run_all_the_same() {
+    fn tests_run_without_nextest() {
         let line = "test: cargo test --workspace --all-targets --no-fail-fast".to_owned();
         assert!(listed(&NONE).contains(&line));
         assert!(!listed(&ALL).contains(&line));
     }
 
     #[test]
-    fn tests_without_their_server_are_left_out_by_name() {
-        let etcd = left_out::Tests::Binary("etcd");
-        let left_out = vec![LeftOut { tests: etcd, reason: "etcd is missing".to_owned() }];
-        let lines = listed(&Tools { left_out, ..ALL });
+    fn tests_without_their_server_are_skipped_by_name() {
+        let etcd = skipped::Tests::Binary("etcd");
+        let skipped = vec![SkippedTests { tests: etcd, reason: "etcd is missing".to_owned() }];
+        let lines = listed(&Tools { skipped, ..ALL });
         assert!(lines.contains(&"test of etcd: SKIP, etcd is missing".to_owned()), "{lines:?}");
         assert!(lines.iter().any(|line| line.contains("--filterset not (binary(=etcd))")), "{lines:?}");
     }
 
     #[test]
-    fn an_edit_is_checked_by_the_tests_of_its_package() {
+    fn quick_run_tests_the_changed_packages() {
         let steps = quick(&["phalanx-base".to_owned()], &ALL);
         let lines: Vec<String> = steps.iter().map(Step::to_string).collect();
         assert!(lines[3].starts_with("test: cargo nextest run --package phalanx-base "), "{lines:?}");
@@ -289,17 +289,17 @@ mod tests {
     }
 
     #[test]
-    fn a_full_run_has_all_of_the_usual_one() {
+    fn full_run_includes_the_standard_steps() {
         let workspace = workspace(vec![package("phalanx-base", &[])]);
-        let (usual, full) = (steps(&workspace, &ALL), full(&workspace, &ALL));
-        assert_eq!(full[..usual.len()], usual);
-        let names: Vec<&str> = full[usual.len()..].iter().map(Step::first_word).collect();
+        let (standard, full) = (steps(&workspace, &ALL), full(&workspace, &ALL));
+        assert_eq!(full[..standard.len()], standard);
+        let names: Vec<&str> = full[standard.len()..].iter().map(Step::first_word).collect();
         assert_eq!(names[..4], ["ignored", "sim", "mutants", "inputs"]);
         assert_eq!(names[4..], vec!["compat"; RELEASED.len()]);
     }
 
     #[test]
-    fn a_missing_tool_is_named() {
+    fn missing_tool_is_named() {
         let skipped: Vec<String> = listed(&NONE).into_iter().filter(|line| line.contains("SKIP")).collect();
         assert_eq!(skipped.len(), 2);
         assert!(skipped[0].contains("cargo-deny") && skipped[1].contains("C++"), "{skipped:?}");

@@ -24,12 +24,12 @@ pub(super) fn run_tests(command: &Command, workspace: &Workspace) -> Result<Tall
     }
     let (status, tally) = run_counting(&mut process)
         .map_err(|error| Tally::one_failed(format!("cannot run cargo: {error}")))?;
-    judged(succeeded(status), tally)
+    evaluate(succeeded(status), tally)
 }
 
 fn process(command: &Command, workspace: &Workspace) -> Process {
     let mut process = cargo(&workspace.root);
-    process.args(&command.arguments).envs(command.variables.iter().copied()).stdin(Stdio::null());
+    process.args(&command.arguments).envs(command.env.iter().copied()).stdin(Stdio::null());
     process
 }
 
@@ -39,7 +39,7 @@ fn succeeded(status: ExitStatus) -> Result<(), String> {
 
 /// Decides whether a test run passed. A run that failed without a failed test, for example on a compile
 /// error, counts as one failure.
-fn judged(status: Result<(), String>, tally: Tally) -> Result<Tally, (Tally, String)> {
+fn evaluate(status: Result<(), String>, tally: Tally) -> Result<Tally, (Tally, String)> {
     match status {
         Ok(()) if tally.failed > 0 => Err((tally, "tests failed".to_owned())),
         Ok(()) if tally.passed == 0 => Err((Tally { failed: 1, ..tally }, "no test ran".to_owned())),
@@ -53,8 +53,8 @@ fn run_counting(process: &mut Process) -> std::io::Result<(ExitStatus, Tally)> {
     let mut child = process.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
     let (out, err) = (child.stdout.take(), child.stderr.take());
     let tally = thread::scope(|scope| {
-        let err = scope.spawn(|| err.map(|err| pass_on(err, stderr())).unwrap_or_default());
-        let out = out.map(|out| pass_on(out, stdout())).unwrap_or_default();
+        let err = scope.spawn(|| err.map(|err| forward(err, stderr())).unwrap_or_default());
+        let out = out.map(|out| forward(out, stdout())).unwrap_or_default();
         out.plus(err.join().unwrap_or_default())
     });
     Ok((child.wait()?, tally))
@@ -62,7 +62,7 @@ fn run_counting(process: &mut Process) -> std::io::Result<(ExitStatus, Tally)> {
 
 /// Copies lines from `from` to `to`, and counts the test results in them. Write errors are ignored, so that a
 /// closed reader does not stop the tests.
-fn pass_on(from: impl Read, mut to: impl Write) -> Tally {
+fn forward(from: impl Read, mut to: impl Write) -> Tally {
     let mut from = BufReader::new(from);
     let mut tally = Tally::default();
     let mut line = Vec::new();
@@ -82,38 +82,38 @@ mod tests {
         test result: ok. 1 passed; 0 failed; 4 ignored";
 
     #[test]
-    fn everything_is_passed_on_and_counted() {
+    fn output_is_forwarded_and_counted() {
         let mut seen = Vec::new();
-        let tally = pass_on(LINES, &mut seen);
+        let tally = forward(LINES, &mut seen);
         assert_eq!(seen, LINES);
         assert_eq!(tally, Tally { passed: 3, failed: 0, skipped: 4 });
     }
 
     #[test]
-    fn a_run_without_tests_fails() {
+    fn run_without_tests_fails() {
         let ignored = Tally { skipped: 7, ..Tally::default() };
-        let (tally, reason) = judged(Ok(()), ignored).expect_err("nothing was tested");
+        let (tally, reason) = evaluate(Ok(()), ignored).expect_err("nothing was tested");
         assert_eq!(tally, Tally { passed: 0, failed: 1, skipped: 7 });
         assert_eq!(reason, "no test ran");
     }
 
     #[test]
-    fn what_does_not_compile_counts_as_a_failure() {
+    fn compile_error_counts_as_a_failure() {
         let (tally, _) =
-            judged(Err("exit code 101".to_owned()), Tally::default()).expect_err("the run failed");
+            evaluate(Err("exit code 101".to_owned()), Tally::default()).expect_err("the run failed");
         assert_eq!(tally.failed, 1);
     }
 
     #[test]
     fn failed_tests_are_counted_once() {
         let both = Tally { passed: 5, failed: 2, skipped: 0 };
-        assert_eq!(judged(Err("exit code 100".to_owned()), both), Err((both, "exit code 100".to_owned())));
-        assert!(judged(Ok(()), both).is_err(), "a failed test fails the run, whatever the exit code");
-        assert!(judged(Ok(()), Tally::ONE_PASSED).is_ok());
+        assert_eq!(evaluate(Err("exit code 100".to_owned()), both), Err((both, "exit code 100".to_owned())));
+        assert!(evaluate(Ok(()), both).is_err(), "a failed test fails the run, whatever the exit code");
+        assert!(evaluate(Ok(()), Tally::ONE_PASSED).is_ok());
     }
 
     #[test]
-    fn a_real_process_is_counted() {
+    fn real_process_is_counted() {
         let workspace = Workspace::load().expect("the tests run inside the workspace");
         let mut process = process(&Command::cargo("--version"), &workspace);
         let (status, tally) = run_counting(&mut process).expect("cargo is available");

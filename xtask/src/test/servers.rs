@@ -4,8 +4,8 @@
 use std::path::Path;
 use std::process::{Command as Process, Stdio};
 
-use super::left_out::Tests::{self, Binary, Within};
 use super::machine::is_root;
+use super::skipped::Tests::{self, Binary, Within};
 
 /// A program that some tests need.
 #[derive(Debug)]
@@ -50,7 +50,8 @@ const SERVERS: &[Server] = &[
 const PAHO: &str = "/usr/lib/python3/dist-packages/paho/mqtt/client.py";
 
 /// The directories to search for programs, including the `sbin` ones that are not in every user's `PATH`.
-const FOLDERS: &[&str] = &["/usr/local/sbin", "/usr/sbin", "/sbin", "/usr/local/bin", "/usr/bin", "/bin"];
+const PROGRAM_DIRS: &[&str] =
+    &["/usr/local/sbin", "/usr/sbin", "/sbin", "/usr/local/bin", "/usr/bin", "/bin"];
 
 /// Installs the missing packages, if running as root on a machine with apt.
 pub(super) fn install() {
@@ -81,8 +82,9 @@ pub(super) fn without_server() -> impl Iterator<Item = (Tests, String)> {
 }
 
 fn missing() -> impl Iterator<Item = &'static Server> {
-    let is_there = |program: &str| FOLDERS.iter().any(|folder| Path::new(folder).join(program).exists());
-    SERVERS.iter().filter(move |server| !is_there(server.program))
+    let is_installed =
+        |program: &str| PROGRAM_DIRS.iter().any(|directory| Path::new(directory).join(program).exists());
+    SERVERS.iter().filter(move |server| !is_installed(server.program))
 }
 
 /// Returns whether this process runs as root on a machine with apt.

@@ -28,7 +28,7 @@ pub(super) enum Action {
 pub(super) struct Command {
     pub(super) arguments: Vec<String>,
     /// Additional environment variables for the command.
-    pub(super) variables: Vec<(&'static str, &'static str)>,
+    pub(super) env: Vec<(&'static str, &'static str)>,
 }
 
 impl Step {
@@ -42,7 +42,7 @@ impl Command {
     /// Creates a cargo command from whitespace-separated `arguments`.
     pub(super) fn cargo(arguments: &str) -> Self {
         let arguments = arguments.split_whitespace().map(str::to_owned).collect();
-        Self { arguments, variables: Vec::new() }
+        Self { arguments, env: Vec::new() }
     }
 }
 
@@ -60,7 +60,7 @@ impl fmt::Display for Step {
 /// Formats the command as it would be typed in a shell.
 impl fmt::Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (name, value) in &self.variables {
+        for (name, value) in &self.env {
             write!(f, "{name}={value:?} ")?;
         }
         write!(f, "cargo {}", self.arguments.join(" "))
@@ -72,9 +72,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_reads_as_one_would_type_it() {
+    fn command_displays_as_a_shell_line() {
         let mut command = Command::cargo("doc --no-deps");
-        command.variables.push(("RUSTDOCFLAGS", "-D warnings"));
+        command.env.push(("RUSTDOCFLAGS", "-D warnings"));
         let step = Step { name: "doc of fuzz".to_owned(), action: Action::Run(command) };
         assert_eq!(step.to_string(), "doc of fuzz: RUSTDOCFLAGS=\"-D warnings\" cargo doc --no-deps");
         assert_eq!(step.first_word(), "doc");

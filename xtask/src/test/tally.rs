@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn cargo_test_is_understood() {
+    fn cargo_test_output_is_parsed() {
         let line =
             "test result: ok. 12 passed; 0 failed; 3 ignored; 0 measured; 5 filtered out; finished in 0.01s";
         assert_eq!(Tally::of_line(line), tally(12, 0, 3));
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn nextest_is_understood() {
+    fn nextest_output_is_parsed() {
         assert_eq!(
             Tally::of_line("     Summary [   0.018s] 3 tests run: 3 passed, 1 skipped"),
             tally(3, 0, 1)

@@ -21,7 +21,7 @@ fn arguments(text: &str) -> Vec<String> {
 }
 
 #[test]
-fn arguments_are_understood_or_refused() {
+fn arguments_are_parsed_or_rejected() {
     let options = parse(&arguments("--keep-going --only fmt --only doc")).expect("the arguments are valid");
     let only = vec!["fmt".to_owned(), "doc".to_owned()];
     assert_eq!(options, Options { keep_going: true, only, ..Options::default() });
@@ -39,7 +39,7 @@ fn steps_are_chosen_by_their_first_word() {
 }
 
 #[test]
-fn the_first_failure_ends_the_run() {
+fn first_failure_ends_the_run() {
     let steps = [step("a"), step("b"), step("c")];
     let mut ran = Vec::new();
     let finished = run_all(&steps, false, |step| {
@@ -53,14 +53,14 @@ fn the_first_failure_ends_the_run() {
 }
 
 #[test]
-fn the_run_goes_on_when_told_to() {
+fn keep_going_runs_the_remaining_steps() {
     let steps = [step("a"), step("b")];
     let finished = run_all(&steps, true, |step| if step.name == "a" { failed() } else { passed() });
     assert!(summary(&finished).ends_with("\n1 passed, 1 failed, 0 skipped\n"));
 }
 
 #[test]
-fn each_test_counts_and_so_does_each_other_step() {
+fn each_test_and_each_other_step_counts_once() {
     let tests = Step { name: "test".to_owned(), action: Action::Tests(Command::cargo("test")) };
     let steps = [step("fmt"), tests, step("deny")];
     let finished = run_all(&steps, false, |step| match step.name.as_str() {

@@ -11,10 +11,10 @@ const WORDS: &[(&str, &str)] = &[("no", "body"), ("some", "body"), ("any", "body
 
 /// Reports the banned words in the string literals of released code.
 pub(super) fn check(sources: &Sources) -> Vec<Violation> {
-    sources.shipped().flat_map(of_file).collect()
+    sources.released().flat_map(check_file).collect()
 }
 
-fn of_file(file: &Source) -> Vec<Violation> {
+fn check_file(file: &Source) -> Vec<Violation> {
     let mut found = Vec::new();
     for literal in literals(&file.text).into_iter().filter(|literal| !file.is_test(literal.start)) {
         let text = file.text[literal.clone()].to_ascii_lowercase();
@@ -32,11 +32,11 @@ fn of_file(file: &Source) -> Vec<Violation> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::source::tests::{places, sources};
+    use super::super::source::tests::{locations, sources};
     use super::*;
 
     #[test]
-    fn every_word_is_found_in_texts_and_only_there() {
+    fn banned_words_are_found_only_in_string_literals() {
         for (start, end) in WORDS {
             let word = format!("{start}{end}");
             let text = format!(
@@ -44,7 +44,7 @@ mod tests {
                  #[cfg(test)]\nmod tests {{ fn f() {{ g(\"{word}\") }} }}"
             );
             let found = check(&sources(&[("crates/a/src/lib.rs", &text), ("crates/a/tests/t.rs", &text)]));
-            assert_eq!(places(&found), ["crates/a/src/lib.rs:3"], "{word}");
+            assert_eq!(locations(&found), ["crates/a/src/lib.rs:3"], "{word}");
         }
     }
 }

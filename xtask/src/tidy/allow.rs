@@ -30,10 +30,10 @@ pub(super) struct Banned<'a> {
 impl Banned<'_> {
     /// Reports banned words outside tests that the list does not allow, and list entries that are unused.
     pub(super) fn check(&self, sources: &Sources) -> Vec<Violation> {
-        let mut found: Vec<Violation> = sources.shipped().flat_map(|file| self.uses(file)).collect();
+        let mut found: Vec<Violation> = sources.released().flat_map(|file| self.uses(file)).collect();
         found.extend(self.allowed.iter().filter(|entry| !is_needed(entry, sources)).map(|entry| Violation {
             rule: self.rule,
-            place: self.list.to_owned(),
+            location: self.list.to_owned(),
             message: format!(
                 "{:?} is allowed in {} ({}), but is not used there: remove the entry",
                 entry.word, entry.file, entry.reason
@@ -61,13 +61,13 @@ fn uses_outside_tests<'a>(file: &'a Source, word: &'a str) -> impl Iterator<Item
 }
 
 fn is_needed(entry: &Allowed, sources: &Sources) -> bool {
-    let mut files = sources.shipped().filter(|file| file.path == entry.file);
+    let mut files = sources.released().filter(|file| file.path == entry.file);
     files.any(|file| uses_outside_tests(file, entry.word).next().is_some())
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::source::tests::{places, sources};
+    use super::super::source::tests::{locations, sources};
     use super::*;
 
     const ALLOWED: [Allowed; 1] =
@@ -81,28 +81,28 @@ mod tests {
     };
 
     #[test]
-    fn a_banned_word_is_found_in_shipped_code_only() {
+    fn banned_word_is_found_only_in_released_code() {
         let found = BANNED.check(&sources(&[
             ("crates/a/src/lib.rs", "// roll\nfn a() { roll(); }\nfn b() { Coin::flip(\"roll\") }"),
             ("crates/a/src/dice.rs", "fn a() { roll(); }"),
             ("crates/a/examples/e.rs", "fn a() { roll(); }"),
             ("crates/a/src/inner.rs", "fn rolls() {}\n#[cfg(test)]\nmod tests { fn a() { roll(); } }"),
         ]));
-        assert_eq!(places(&found), ["crates/a/src/lib.rs:2", "crates/a/src/lib.rs:3"]);
+        assert_eq!(locations(&found), ["crates/a/src/lib.rs:2", "crates/a/src/lib.rs:3"]);
         assert!(found[0].message.contains("take what you are given"));
     }
 
     #[test]
-    fn an_exception_holds_for_its_word_only() {
+    fn exception_applies_only_to_its_word() {
         let found = BANNED.check(&sources(&[("crates/a/src/dice.rs", "fn a() { roll(); Coin::flip() }")]));
-        assert_eq!(places(&found), ["crates/a/src/dice.rs:1"]);
+        assert_eq!(locations(&found), ["crates/a/src/dice.rs:1"]);
         assert!(found[0].message.contains("Coin::flip"));
     }
 
     #[test]
-    fn an_exception_that_nothing_needs_is_found() {
+    fn unused_exception_is_reported() {
         let only_in_tests = [("crates/a/src/dice.rs", "#[test]\nfn a() { roll(); }")];
-        assert_eq!(places(&BANNED.check(&sources(&only_in_tests))), ["list.rs"]);
-        assert_eq!(places(&BANNED.check(&sources(&[]))), ["list.rs"]);
+        assert_eq!(locations(&BANNED.check(&sources(&only_in_tests))), ["list.rs"]);
+        assert_eq!(locations(&BANNED.check(&sources(&[]))), ["list.rs"]);
     }
 }

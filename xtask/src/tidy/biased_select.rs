@@ -9,10 +9,10 @@ use super::source::{Source, Sources};
 
 /// Reports each `select!` in `crates/*/src`, including tests, that does not start with `biased`.
 pub(super) fn check(sources: &Sources) -> Vec<Violation> {
-    sources.shipped().flat_map(of_file).collect()
+    sources.released().flat_map(check_file).collect()
 }
 
-fn of_file(file: &Source) -> Vec<Violation> {
+fn check_file(file: &Source) -> Vec<Violation> {
     let unbiased =
         occurrences(&file.code, "select").filter(|at| is_unbiased(&file.code[at + "select".len()..]));
     let message = "`select!` without `biased;`: add it first, and order the branches by priority";
@@ -29,13 +29,13 @@ fn is_unbiased(rest: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::source::tests::{places, sources};
+    use super::super::source::tests::{locations, sources};
     use super::*;
 
     #[test]
-    fn a_die_is_found() {
+    fn unbiased_select_is_reported() {
         let text = "fn f() {\n tokio::select! {\n // biased;\n a = b() => {} } }";
-        assert_eq!(places(&check(&sources(&[("crates/a/src/l.rs", text)]))), ["crates/a/src/l.rs:2"]);
+        assert_eq!(locations(&check(&sources(&[("crates/a/src/l.rs", text)]))), ["crates/a/src/l.rs:2"]);
     }
 
     #[test]

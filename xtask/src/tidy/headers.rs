@@ -23,16 +23,16 @@ fn has_header(file: &Source) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::source::tests::{places, sources};
+    use super::super::source::tests::{locations, sources};
     use super::*;
 
     #[test]
-    fn files_without_header_are_found_wherever_they_are() {
+    fn file_without_a_header_is_reported() {
         for text in
             ["", "use a::b;\n//! Too late.", "//!\nfn a() {}", "/// Of the item.\nfn a() {}", "// Plain.\n"]
         {
             let found = check(&sources(&[("examples/src/a/tests.rs", text)]));
-            assert_eq!(places(&found), ["examples/src/a/tests.rs:1"], "{text}");
+            assert_eq!(locations(&found), ["examples/src/a/tests.rs:1"], "{text}");
         }
     }
 

@@ -76,24 +76,24 @@ pub(super) fn check(workspace: &Workspace) -> Vec<Violation> {
     let names: Vec<&str> = workspace.packages.iter().map(|package| package.name.as_str()).collect();
     let mut found = Vec::new();
     for package in &workspace.packages {
-        let place = format!("{}/Cargo.toml", workspace.folder(package));
-        let messages = of_package(package, &names);
+        let location = format!("{}/Cargo.toml", workspace.directory(package));
+        let messages = check_package(package, &names);
         found.extend(messages.into_iter().map(|message| Violation {
             rule: "layers",
-            place: place.clone(),
+            location: location.clone(),
             message,
         }));
     }
     found
 }
 
-fn of_package(package: &Package, workspace: &[&str]) -> Vec<String> {
+fn check_package(package: &Package, workspace: &[&str]) -> Vec<String> {
     if !is_known(&package.name) {
         return vec![format!("{} has no layer: assign one in xtask/src/tidy/layers.rs", package.name)];
     }
-    let of_ours =
+    let internal =
         package.dependencies.iter().filter(|dependency| workspace.contains(&dependency.name.as_str()));
-    let wrong = of_ours.filter(|dependency| !may_use(&package.name, &dependency.name));
+    let wrong = internal.filter(|dependency| !may_use(&package.name, &dependency.name));
     wrong.map(|dependency| message(&package.name, dependency)).collect()
 }
 
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn arrows_down_pass() {
+    fn dependencies_on_lower_layers_pass() {
         for (from, to) in [
             ("phalanx-jobs", "phalanx-base"),
             ("phalanx-drivers", "phalanx-jobs"),
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn arrows_up_and_sideways_are_found() {
+    fn dependencies_on_higher_or_sibling_layers_are_reported() {
         for (from, to) in [
             ("phalanx-base", "phalanx-jobs"),
             ("phalanx-jobs", "phalanx-transport"),
@@ -216,16 +216,16 @@ mod tests {
     }
 
     #[test]
-    fn tests_are_no_excuse() {
+    fn dev_dependencies_are_checked_too() {
         let mut jobs = package("phalanx-jobs", &[]);
         jobs.dependencies = vec![dependency("phalanx-transport", Some("dev"))];
         let found = check(&workspace(vec![jobs, package("phalanx-transport", &[])]));
-        assert_eq!(found[0].place, "crates/phalanx-jobs/Cargo.toml");
+        assert_eq!(found[0].location, "crates/phalanx-jobs/Cargo.toml");
         assert!(found[0].message.contains("dev-dependency"), "{}", found[0].message);
     }
 
     #[test]
-    fn a_package_without_a_layer_is_found() {
+    fn package_without_a_layer_is_reported() {
         let found = check(&workspace(vec![package("phalanx-utils", &[])]));
         assert!(found[0].message.contains("no layer"));
     }

@@ -10,15 +10,15 @@ use super::source::{Source, Sources};
 pub(super) fn check(sources: &Sources) -> Vec<Violation> {
     let modules: BTreeSet<&str> =
         sources.files.iter().map(|file| file.path.trim_end_matches(".rs").trim_end_matches("/mod")).collect();
-    let folders: BTreeSet<&str> = sources
+    let directories: BTreeSet<&str> = sources
         .files
         .iter()
         .filter_map(|file| file.path.rsplit_once('/'))
-        .map(|(folder, _)| folder)
+        .map(|(directory, _)| directory)
         .collect();
     let misplaced = |file: &Source| {
         let module = file.path.strip_suffix(".rs")?;
-        let message = if folders.contains(module) {
+        let message = if directories.contains(module) {
             format!("the module also has a directory: move this file to {module}/mod.rs")
         } else {
             let subject = module.strip_suffix("_tests").filter(|subject| modules.contains(subject))?;
@@ -31,24 +31,24 @@ pub(super) fn check(sources: &Sources) -> Vec<Violation> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::source::tests::{places, sources};
+    use super::super::source::tests::{locations, sources};
     use super::*;
 
     #[test]
-    fn a_module_beside_its_folder_or_its_tests_is_found() {
+    fn module_next_to_its_directory_or_tests_is_reported() {
         let found = check(&sources(&[
             ("crates/a/src/link.rs", ""),
             ("crates/a/src/link/tcp.rs", ""),
             ("crates/a/src/log.rs", ""),
             ("crates/a/src/log_tests.rs", ""),
         ]));
-        assert_eq!(places(&found), ["crates/a/src/link.rs:1", "crates/a/src/log_tests.rs:1"]);
+        assert_eq!(locations(&found), ["crates/a/src/link.rs:1", "crates/a/src/log_tests.rs:1"]);
         assert!(found[0].message.contains("crates/a/src/link/mod.rs"), "{}", found[0].message);
         assert!(found[1].message.contains("crates/a/src/log/tests.rs"), "{}", found[1].message);
     }
 
     #[test]
-    fn a_module_with_its_files_in_one_folder_passes() {
+    fn module_with_its_files_in_one_directory_passes() {
         let found = check(&sources(&[
             ("crates/a/src/lib.rs", ""),
             ("crates/a/src/link/mod.rs", ""),

@@ -197,19 +197,19 @@ mod tests {
     }
 
     #[test]
-    fn literals_are_found_and_comments_are_none() {
+    fn literals_are_found_outside_comments() {
         let text = "a(\"é\", /* \"b\" */ r#\"c\"#); // \"d\"";
         let found: Vec<&str> = literals(text).into_iter().map(|range| &text[range]).collect();
         assert_eq!(found, ["\"é\"", "r#\"c\"#"]);
     }
 
     #[test]
-    fn raw_names_are_code() {
+    fn raw_identifiers_are_code() {
         assert_eq!(code_of("r#type { bar r }"), "r#type { bar r }");
     }
 
     #[test]
-    fn words_are_whole() {
+    fn only_whole_words_match() {
         let code = "HashMap my_HashMap HashMaps std::HashMap<u8>";
         assert_eq!(occurrences(code, "HashMap").collect::<Vec<_>>(), [0, 33]);
     }
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_found_behind_space() {
+    fn identifiers_are_found_after_whitespace() {
         assert_eq!(name_at("mod  tests ;", 3), Some(5..10));
         assert_eq!(name_at("fn(u8)", 2), None);
     }

@@ -15,7 +15,7 @@ const INHERITED: &[(&str, &str)] = &[
 #[derive(Debug)]
 struct Layout<'a> {
     name: &'a str,
-    folder: &'a str,
+    directory: &'a str,
     is_in_crates: bool,
     manifest: &'a str,
     has_readme: bool,
@@ -28,9 +28,9 @@ pub(super) fn check(workspace: &Workspace) -> Result<Vec<Violation>, String> {
         let path = &package.manifest_path;
         let manifest =
             fs::read_to_string(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
-        found.extend(of_package(&Layout {
+        found.extend(check_package(&Layout {
             name: &package.name,
-            folder: &workspace.folder(package),
+            directory: &workspace.directory(package),
             is_in_crates: workspace.is_in_crates(package),
             manifest: &manifest,
             has_readme: path.with_file_name("README.md").exists(),
@@ -39,9 +39,9 @@ pub(super) fn check(workspace: &Workspace) -> Result<Vec<Violation>, String> {
     Ok(found)
 }
 
-fn of_package(package: &Layout<'_>) -> Vec<Violation> {
+fn check_package(package: &Layout<'_>) -> Vec<Violation> {
     let mut messages = Vec::new();
-    if package.folder.rsplit('/').next() != Some(package.name) {
+    if package.directory.rsplit('/').next() != Some(package.name) {
         messages.push(format!("the package is called {:?}: rename its directory to match", package.name));
     }
     if package.is_in_crates && !package.has_readme {
@@ -72,8 +72,8 @@ fn of_package(package: &Layout<'_>) -> Vec<Violation> {
     if value(package.manifest, "lints", "workspace") != Some("true") {
         messages.push("`[lints] workspace = true` is missing: all packages use the same lints".to_owned());
     }
-    let place = format!("{}/Cargo.toml", package.folder);
-    let violation = |message| Violation { rule: "manifests", place: place.clone(), message };
+    let location = format!("{}/Cargo.toml", package.directory);
+    let violation = |message| Violation { rule: "manifests", location: location.clone(), message };
     messages.into_iter().map(violation).collect()
 }
 
@@ -100,27 +100,33 @@ mod tests {
     const GOOD: &str = "[package]\nname = \"a\"\ndescription = \"An a\"\nlicense.workspace = true\n\
                         publish = { workspace = true }\nrust-version.workspace = true\n\n[lints]\nworkspace = true\n";
 
-    fn layout<'a>(folder: &'a str, manifest: &'a str) -> Layout<'a> {
-        Layout { name: "a", folder, is_in_crates: folder.starts_with("crates/"), manifest, has_readme: true }
+    fn layout<'a>(directory: &'a str, manifest: &'a str) -> Layout<'a> {
+        Layout {
+            name: "a",
+            directory,
+            is_in_crates: directory.starts_with("crates/"),
+            manifest,
+            has_readme: true,
+        }
     }
 
     fn messages(package: &Layout<'_>) -> Vec<String> {
-        of_package(package).into_iter().map(|violation| violation.message).collect()
+        check_package(package).into_iter().map(|violation| violation.message).collect()
     }
 
     #[test]
-    fn a_good_package_passes() {
+    fn conforming_package_passes() {
         assert_eq!(messages(&layout("crates/a", GOOD)), Vec::<String>::new());
     }
 
     #[test]
-    fn a_folder_of_another_name_is_found() {
+    fn mismatched_directory_name_is_reported() {
         assert!(messages(&layout("crates/b", GOOD))[0].contains("rename its directory"));
         assert!(messages(&layout("tools/b", GOOD))[0].contains("rename its directory"));
     }
 
     #[test]
-    fn only_what_is_shipped_can_be_published() {
+    fn only_packages_in_crates_may_be_published() {
         let private = GOOD.replace("{ workspace = true }", "false");
         assert_eq!(messages(&layout("tools/a", &private)), Vec::<String>::new());
         assert!(messages(&layout("tools/a", GOOD))[0].contains("publish = false"));
@@ -128,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_readme_is_found() {
+    fn missing_readme_is_reported() {
         let package = Layout { has_readme: false, ..layout("crates/a", GOOD) };
         assert!(messages(&package)[0].contains("README.md"));
         let private = GOOD.replace("{ workspace = true }", "false");
@@ -136,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_is_left_out_of_the_manifest_is_found() {
+    fn each_missing_manifest_key_is_reported() {
         for line in GOOD.lines().filter(|line| line.contains("workspace") || line.contains("description")) {
             let without: String =
                 GOOD.lines().filter(|other| *other != line).map(|line| line.to_owned() + "\n").collect();
@@ -145,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn own_values_do_not_count() {
+    fn values_that_are_not_inherited_are_reported() {
         let own = GOOD.replace("license.workspace = true", "license = \"MIT\"");
         assert!(messages(&layout("crates/a", &own))[0].contains("license"));
         let elsewhere = GOOD.replace("[lints]", "[lints.rust]");

@@ -7,7 +7,7 @@ mod actors;
 mod allow;
 mod archives;
 mod biased_select;
-mod circles;
+mod cycles;
 mod headers;
 mod layers;
 mod layout;
@@ -18,10 +18,10 @@ mod paths;
 mod program;
 mod runtime_free;
 mod seams;
-mod shown;
 mod sizes;
 mod source;
 mod test_code;
+mod test_links;
 mod words;
 
 use std::fmt;
@@ -36,14 +36,14 @@ pub(crate) struct Violation {
     /// The name of the rule.
     rule: &'static str,
     /// The location: a package, or a path relative to the workspace root with an optional line number.
-    place: String,
+    location: String,
     /// A description of the problem, and of how to fix it.
     message: String,
 }
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {} [{}]", self.place, self.message, self.rule)
+        write!(f, "{}: {} [{}]", self.location, self.message, self.rule)
     }
 }
 
@@ -92,9 +92,9 @@ fn violations(workspace: &Workspace, sources: &Sources) -> Result<Vec<Violation>
     found.extend(headers::check(sources));
     found.extend(sizes::check(sources));
     found.extend(layout::check(sources));
-    found.extend(circles::check(sources));
+    found.extend(cycles::check(sources));
     found.extend(words::check(&workspace.root)?);
-    found.extend(shown::check(&workspace.root)?);
+    found.extend(test_links::check(&workspace.root)?);
     Ok(found)
 }
 
@@ -103,14 +103,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_violation_is_one_line_that_an_editor_can_follow() {
+    fn violation_is_one_line_that_an_editor_can_parse() {
         let violation =
-            Violation { rule: "sizes", place: "a.rs:7".to_owned(), message: "too long".to_owned() };
+            Violation { rule: "sizes", location: "a.rs:7".to_owned(), message: "too long".to_owned() };
         assert_eq!(violation.to_string(), "a.rs:7: too long [sizes]");
     }
 
     #[test]
-    fn arguments_are_refused() {
+    fn arguments_are_rejected() {
         assert!(run(&["--fix".to_owned()]).is_err());
     }
 }

@@ -53,10 +53,10 @@ pub(super) fn check(workspace: &Workspace) -> Result<Vec<Violation>, String> {
             Ok(Page { path: path.clone(), text })
         })
         .collect();
-    Ok(of_pages(&pages?, &known))
+    Ok(check_pages(&pages?, &known))
 }
 
-fn of_pages(pages: &[Page], known: &Known) -> Vec<Violation> {
+fn check_pages(pages: &[Page], known: &Known) -> Vec<Violation> {
     let mut found = Vec::new();
     for page in pages {
         found.extend(length(page));
@@ -71,7 +71,7 @@ fn of_pages(pages: &[Page], known: &Known) -> Vec<Violation> {
 
 impl Page {
     fn violation(&self, line: usize, message: String) -> Violation {
-        Violation { rule: "pages", place: format!("{}:{line}", self.path), message }
+        Violation { rule: "pages", location: format!("{}:{line}", self.path), message }
     }
 
     /// Returns the lines outside code blocks, with their 1-based line numbers.
@@ -129,27 +129,27 @@ fn length(page: &Page) -> Option<Violation> {
 
 /// Resolves the link `target` on the page `from` to a path relative to the workspace root.
 fn resolved(from: &str, target: &str) -> String {
-    let mut parts: Vec<&str> = from.split('/').collect();
-    parts.pop();
-    for part in target.split('/') {
-        match part {
+    let mut segments: Vec<&str> = from.split('/').collect();
+    segments.pop();
+    for segment in target.split('/') {
+        match segment {
             "." | "" => {}
-            ".." => drop(parts.pop()),
-            part => parts.push(part),
+            ".." => drop(segments.pop()),
+            segment => segments.push(segment),
         }
     }
-    parts.join("/")
+    segments.join("/")
 }
 
 fn broken(page: &Page, line: usize, link: &str, pages: &[Page], known: &Known) -> Option<Violation> {
     let (target, anchor) = link.split_once('#').unwrap_or((link, ""));
     let path = if target.is_empty() { page.path.clone() } else { resolved(&page.path, target) };
-    let is_there = known.files.iter().any(|file| *file == path || file.starts_with(&format!("{path}/")));
-    if !is_there {
+    let exists = known.files.iter().any(|file| *file == path || file.starts_with(&format!("{path}/")));
+    if !exists {
         return Some(page.violation(line, format!("the link to {link:?} is broken: {path} does not exist")));
     }
-    let leads_to = pages.iter().find(|other| other.path == path)?;
-    let is_missing = !anchor.is_empty() && !leads_to.anchors().iter().any(|other| other == anchor);
+    let target_page = pages.iter().find(|other| other.path == path)?;
+    let is_missing = !anchor.is_empty() && !target_page.anchors().iter().any(|other| other == anchor);
     is_missing.then(|| page.violation(line, format!("{path} has no heading #{anchor}")))
 }
 
@@ -208,7 +208,7 @@ mod tests {
         let files = pages.iter().map(|page| page.path.clone()).chain(["crates/a/src/lib.rs".to_owned()]);
         let programs = vec![("examples".to_owned(), "hello".to_owned())];
         let known = Known { files: files.collect(), programs };
-        of_pages(pages, &known).iter().map(ToString::to_string).collect()
+        check_pages(pages, &known).iter().map(ToString::to_string).collect()
     }
 
     #[test]
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn each_fault_is_found() {
+    fn each_kind_of_problem_is_reported() {
         let long = "a\n".repeat(101);
         let [front, readme] =
             [found(&[page("README.md", &long)]), found(&[page("crates/a/README.md", &long)])];

@@ -7,7 +7,7 @@ use super::lexer::{name_at, occurrences};
 
 /// A path that appears in code.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Named<'a> {
+pub(super) struct PathRef<'a> {
     pub(super) segments: Vec<&'a str>,
     /// The byte offset of the path, or of the `use` keyword if the path is part of a `use` tree.
     pub(super) at: usize,
@@ -16,7 +16,7 @@ pub(super) struct Named<'a> {
 }
 
 /// Returns the paths in blanked code, in no particular order.
-pub(super) fn named(code: &str) -> Vec<Named<'_>> {
+pub(super) fn referenced_paths(code: &str) -> Vec<PathRef<'_>> {
     let (mut found, mut trees) = (Vec::new(), Vec::<Range<usize>>::new());
     for at in occurrences(code, "use") {
         let tree = &code[at + "use".len()..];
@@ -26,15 +26,15 @@ pub(super) fn named(code: &str) -> Vec<Named<'_>> {
         let start = code[..at].rfind([';', '{', '}', ']']).map_or(0, |before| before + 1);
         let is_exported = code[start..at].trim_start().starts_with("pub");
         for (segments, name) in leaves(tree, &[]) {
-            found.push(Named { segments, at, exported_as: is_exported.then_some(name) });
+            found.push(PathRef { segments, at, exported_as: is_exported.then_some(name) });
         }
     }
     for root in ["crate", "self", "super"] {
         for at in occurrences(code, root) {
             let in_tree = trees.get(trees.partition_point(|tree| tree.end <= at));
-            let goes_on = code[at + root.len()..].starts_with("::") && !code[..at].ends_with("::");
-            if goes_on && !in_tree.is_some_and(|tree| tree.contains(&at)) {
-                found.push(Named { segments: path(code, at), at, exported_as: None });
+            let continues = code[at + root.len()..].starts_with("::") && !code[..at].ends_with("::");
+            if continues && !in_tree.is_some_and(|tree| tree.contains(&at)) {
+                found.push(PathRef { segments: path(code, at), at, exported_as: None });
             }
         }
     }
@@ -46,9 +46,9 @@ fn path(code: &str, mut at: usize) -> Vec<&str> {
     let mut segments = Vec::new();
     while let Some(name) = name_at(code, at) {
         at = name.end + "::".len();
-        let goes_on = code[name.end..].starts_with("::");
+        let continues = code[name.end..].starts_with("::");
         segments.push(&code[name]);
-        if !goes_on {
+        if !continues {
             break;
         }
     }
@@ -101,15 +101,15 @@ mod tests {
 
     /// Returns the paths in `code` as strings, with `as NAME` appended to re-exports.
     fn paths(code: &str) -> Vec<String> {
-        let text = |named: Named<'_>| {
+        let text = |named: PathRef<'_>| {
             let exported = named.exported_as.map(|name| format!(" as {name}")).unwrap_or_default();
             named.segments.join("::") + &exported
         };
-        named(code).into_iter().map(text).collect()
+        referenced_paths(code).into_iter().map(text).collect()
     }
 
     #[test]
-    fn a_tree_has_a_path_for_each_leaf() {
+    fn use_tree_yields_one_path_per_leaf() {
         assert_eq!(
             paths("use crate::a::{self, b::{C, d as e},\n    f,\n};"),
             ["crate::a", "crate::a::b::C", "crate::a::b::d", "crate::a::f"]
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_exported_has_a_name() {
+    fn re_exports_carry_their_name() {
         assert_eq!(paths("fn f() {} pub use a::{B, c::D as E};"), ["a::B as B", "a::c::D as E"]);
         assert_eq!(paths("#[cfg(unix)]\npub(crate) use self::a::B;"), ["self::a::B as B"]);
     }

@@ -41,9 +41,9 @@ pub(super) fn check(workspace: &Workspace) -> Result<Option<Violation>, String> 
         "`{PROGRAM}` lacks the `{FEATURE}` feature of phalanx when it is built alone: enable it in this \
          manifest"
     );
-    let place = format!("{}/Cargo.toml", workspace.folder(package));
-    let has_it = has_feature(&String::from_utf8_lossy(&output.stdout));
-    Ok((!has_it).then_some(Violation { rule: "program", place, message }))
+    let location = format!("{}/Cargo.toml", workspace.directory(package));
+    let is_enabled = has_feature(&String::from_utf8_lossy(&output.stdout));
+    Ok((!is_enabled).then_some(Violation { rule: "program", location, message }))
 }
 
 /// Returns whether the output of `cargo tree` lists `phalanx` with `FEATURE` enabled.
@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_framework_without_the_feature_is_found() {
+    fn missing_feature_is_detected() {
         assert!(has_feature("phalanx-cli v1 | default\nphalanx v1 (/w) | default,dns\n"));
         assert!(has_feature("phalanx v1 (/w) | dns (*)\n"));
         assert!(!has_feature("phalanx-cli v1 | dns\nphalanx v1 (/w) | \n"));

@@ -16,7 +16,7 @@ pub(super) fn check(workspace: &Workspace) -> Result<Vec<Violation>, String> {
     let mut found = Vec::new();
     for &name in CRATES {
         if let Some(package) = workspace.packages.iter().find(|package| package.name == name) {
-            found.extend(of_tree(&workspace.folder(package), &tree(workspace, name)?));
+            found.extend(check_tree(&workspace.directory(package), &tree(workspace, name)?));
         }
     }
     Ok(found)
@@ -45,25 +45,25 @@ fn tree(workspace: &Workspace, name: &str) -> Result<String, String> {
     }
 }
 
-fn of_tree(folder: &str, tree: &str) -> Option<Violation> {
-    let way = way_to(RUNTIME, tree)?;
-    let message = format!("{RUNTIME} is a dependency even without default features: {}", way.join(" → "));
-    Some(Violation { rule: "runtime-free", place: format!("{folder}/Cargo.toml"), message })
+fn check_tree(directory: &str, tree: &str) -> Option<Violation> {
+    let chain = chain_to(RUNTIME, tree)?;
+    let message = format!("{RUNTIME} is a dependency even without default features: {}", chain.join(" → "));
+    Some(Violation { rule: "runtime-free", location: format!("{directory}/Cargo.toml"), message })
 }
 
 /// Returns the chain of dependencies from the root of `tree` to the first package named `wanted`.
-fn way_to<'a>(wanted: &str, tree: &'a str) -> Option<Vec<&'a str>> {
-    let mut way: Vec<&str> = Vec::new();
+fn chain_to<'a>(wanted: &str, tree: &'a str) -> Option<Vec<&'a str>> {
+    let mut chain: Vec<&str> = Vec::new();
     for line in tree.lines() {
-        let mut words = line.split_whitespace();
-        let (Some(depth), Some(name)) = (words.next().and_then(|depth| depth.parse().ok()), words.next())
+        let mut fields = line.split_whitespace();
+        let (Some(depth), Some(name)) = (fields.next().and_then(|depth| depth.parse().ok()), fields.next())
         else {
             continue;
         };
-        way.truncate(depth);
-        way.push(name);
+        chain.truncate(depth);
+        chain.push(name);
         if name == wanted {
-            return Some(way);
+            return Some(chain);
         }
     }
     None
@@ -74,23 +74,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_runtime_is_found_and_the_way_to_it_named() {
+    fn runtime_dependency_is_reported_with_its_chain() {
         let tree = "0 jobs v1 (/p)\n1 bytes v1\n1 channel v2\n2 tokio-util v1\n3 tokio v1.4\n";
-        let found = of_tree("crates/jobs", tree).expect("the tree contains tokio");
-        assert_eq!(found.place, "crates/jobs/Cargo.toml");
+        let found = check_tree("crates/jobs", tree).expect("the tree contains tokio");
+        assert_eq!(found.location, "crates/jobs/Cargo.toml");
         assert!(found.message.ends_with("jobs → channel → tokio-util → tokio"), "{}", found.message);
     }
 
     #[test]
     fn other_packages_pass() {
-        assert_eq!(of_tree("crates/jobs", "0 jobs v1\n1 tokio-util v1\n1 bytes v1 (*)\n"), None);
+        assert_eq!(check_tree("crates/jobs", "0 jobs v1\n1 tokio-util v1\n1 bytes v1 (*)\n"), None);
     }
 
     #[test]
-    fn this_workspace_is_understood() {
+    fn real_cargo_tree_output_is_parsed() {
         let workspace = Workspace::load().expect("the tests run inside the workspace");
         let tree = tree(&workspace, "xtask").expect("cargo tree succeeds");
-        assert_eq!(way_to("serde_json", &tree), Some(vec!["xtask", "serde_json"]));
-        assert_eq!(way_to(RUNTIME, &tree), None);
+        assert_eq!(chain_to("serde_json", &tree), Some(vec!["xtask", "serde_json"]));
+        assert_eq!(chain_to(RUNTIME, &tree), None);
     }
 }

@@ -48,15 +48,15 @@ pub(super) fn check(sources: &Sources) -> Vec<Violation> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::source::tests::{places, sources};
+    use super::super::source::tests::{locations, sources};
     use super::*;
 
     #[test]
-    fn every_way_to_chance_is_found() {
+    fn every_source_of_randomness_is_reported() {
         for word in WORDS {
             let file = ("crates/new/src/core.rs", format!("//! Core.\nfn f() {{ x::{word}(); }}"));
             let found = check(&sources(&[(file.0, &file.1)]));
-            assert!(places(&found).contains(&"crates/new/src/core.rs:2"), "{word}");
+            assert!(locations(&found).contains(&"crates/new/src/core.rs:2"), "{word}");
         }
     }
 
@@ -64,6 +64,6 @@ mod tests {
     fn tests_may_read_the_clock() {
         let text = "#[cfg(test)]\nmod tests { fn f() { Instant::now(); } }";
         let found = check(&sources(&[("crates/new/src/core.rs", text)]));
-        assert!(!places(&found).iter().any(|place| place.starts_with("crates/new")));
+        assert!(!locations(&found).iter().any(|location| location.starts_with("crates/new")));
     }
 }

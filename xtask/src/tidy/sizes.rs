@@ -24,7 +24,7 @@ const REPORTED: usize = 10;
 struct Length {
     lines: usize,
     /// The file's path, followed by the line and name for a function.
-    place: String,
+    location: String,
     for_tests: bool,
 }
 
@@ -45,20 +45,20 @@ pub(super) fn report(sources: &Sources) -> String {
 
 /// Reports the non-test files and the functions in released code that exceed their limit.
 pub(super) fn check(sources: &Sources) -> Vec<Violation> {
-    sources.files.iter().flat_map(of_file).collect()
+    sources.files.iter().flat_map(check_file).collect()
 }
 
-fn of_file(file: &Source) -> Vec<Violation> {
+fn check_file(file: &Source) -> Vec<Violation> {
     let mut found = Vec::new();
-    let whole = file_length(file);
-    if whole.lines > FILE_LINES_MAX && !whole.for_tests {
+    let length = file_length(file);
+    if length.lines > FILE_LINES_MAX && !length.for_tests {
         let message = format!(
             "{} lines, more than {FILE_LINES_MAX}: move a separate concept into its own file",
-            whole.lines
+            length.lines
         );
         found.push(file.violation("sizes", 0, message));
     }
-    let functions = if file.is_shipped() { functions(file) } else { Vec::new() };
+    let functions = if file.is_released() { functions(file) } else { Vec::new() };
     for (function, at) in functions {
         if function.lines > FUNCTION_LINES_MAX && !function.for_tests {
             let lines = function.lines;
@@ -72,17 +72,17 @@ fn of_file(file: &Source) -> Vec<Violation> {
 }
 
 fn list(report: &mut String, title: &str, mut lengths: Vec<Length>) {
-    lengths.sort_by(|a, b| b.lines.cmp(&a.lines).then_with(|| a.place.cmp(&b.place)));
+    lengths.sort_by(|a, b| b.lines.cmp(&a.lines).then_with(|| a.location.cmp(&b.location)));
     // Writing to a string cannot fail.
     let _ = writeln!(report, "{title}");
-    for Length { lines, place, for_tests } in lengths.iter().take(REPORTED) {
+    for Length { lines, location, for_tests } in lengths.iter().take(REPORTED) {
         let kind = if *for_tests { "  (test code)" } else { "" };
-        let _ = writeln!(report, "{lines:>6}  {place}{kind}");
+        let _ = writeln!(report, "{lines:>6}  {location}{kind}");
     }
 }
 
 fn file_length(file: &Source) -> Length {
-    Length { lines: file.text.lines().count(), place: file.path.clone(), for_tests: file.is_test_file() }
+    Length { lines: file.text.lines().count(), location: file.path.clone(), for_tests: file.is_test_file() }
 }
 
 /// Returns the length and start offset of each function in `file` that has a body.
@@ -92,8 +92,8 @@ fn functions(file: &Source) -> Vec<(Length, usize)> {
         let name = name_at(code, at + "fn".len())?;
         let end = body_end(code, name.end)?;
         let lines = 1 + code[at..end].matches('\n').count();
-        let place = format!("{}:{} {}", file.path, file.line(at), &code[name]);
-        Some((Length { lines, place, for_tests: file.is_test(at) }, at))
+        let location = format!("{}:{} {}", file.path, file.line(at), &code[name]);
+        Some((Length { lines, location, for_tests: file.is_test(at) }, at))
     });
     with_body.collect()
 }
@@ -113,7 +113,7 @@ fn body_end(code: &str, mut at: usize) -> Option<usize> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::source::tests::{places, sources};
+    use super::super::source::tests::{locations, sources};
     use super::*;
 
     /// Returns a function of `lines` lines, with braces inside literals and comments.
@@ -123,16 +123,16 @@ mod tests {
     }
 
     #[test]
-    fn a_function_of_a_line_too_many_is_found() {
+    fn function_one_line_over_the_limit_is_reported() {
         let fits = function(FUNCTION_LINES_MAX);
         let exceeds = format!("//! Header.\n{}", function(FUNCTION_LINES_MAX + 1));
         let found = check(&sources(&[("crates/a/src/fits.rs", &fits), ("crates/a/src/long.rs", &exceeds)]));
-        assert_eq!(places(&found), ["crates/a/src/long.rs:2"]);
+        assert_eq!(locations(&found), ["crates/a/src/long.rs:2"]);
         assert!(found[0].message.contains("61 lines"), "{}", found[0].message);
     }
 
     #[test]
-    fn a_file_of_a_line_too_many_is_found() {
+    fn file_one_line_over_the_limit_is_reported() {
         let fits = "//\n".repeat(FILE_LINES_MAX);
         let exceeds = "//\n".repeat(FILE_LINES_MAX + 1);
         let found = check(&sources(&[
@@ -141,7 +141,7 @@ mod tests {
             ("crates/a/tests/long.rs", &exceeds),
             ("xtask/src/long.rs", &exceeds),
         ]));
-        assert_eq!(places(&found), ["crates/a/src/long.rs:1", "xtask/src/long.rs:1"]);
+        assert_eq!(locations(&found), ["crates/a/src/long.rs:1", "xtask/src/long.rs:1"]);
     }
 
     #[test]
@@ -155,15 +155,18 @@ mod tests {
     }
 
     #[test]
-    fn signatures_of_all_kinds_are_understood() {
+    fn all_kinds_of_signatures_are_parsed() {
         let text = "trait T { fn no_body(&self); }\nfn g<const N: usize>(f: fn(u8) -> u8, x: [u8; { 2 }])\nwhere T: X,\n{\n}";
         let all = sources(&[("crates/a/src/a.rs", text)]);
         let found: Vec<Length> = functions(&all.files[0]).into_iter().map(|(length, _)| length).collect();
-        assert_eq!(found, [Length { lines: 4, place: "crates/a/src/a.rs:2 g".to_owned(), for_tests: false }]);
+        assert_eq!(
+            found,
+            [Length { lines: 4, location: "crates/a/src/a.rs:2 g".to_owned(), for_tests: false }]
+        );
     }
 
     #[test]
-    fn the_report_is_short() {
+    fn report_lists_only_the_longest() {
         let texts: Vec<String> = (3..30).map(function).collect();
         let paths: Vec<String> = (3..30).map(|number| format!("crates/a/src/{number}.rs")).collect();
         let files: Vec<(&str, &str)> =

@@ -10,7 +10,7 @@ use super::lexer::blank_comments_and_literals;
 use super::test_code::{module_files, test_regions};
 
 /// The top-level directories that contain Rust code.
-const FOLDERS: &[&str] = &["crates", "examples", "fuzz", "tests", "xtask"];
+const DIRECTORIES: &[&str] = &["crates", "examples", "fuzz", "tests", "xtask"];
 
 /// The names of directories that tools generate, which are skipped.
 const GENERATED: &[&str] = &["target", "corpus", "artifacts"];
@@ -40,8 +40,8 @@ impl Sources {
     /// Reads the Rust files of the workspace at `root`.
     pub(super) fn load(root: &Path) -> Result<Self, String> {
         let mut paths = Vec::new();
-        for &folder in FOLDERS {
-            list_files(root, &root.join(folder), &mut paths)?;
+        for &directory in DIRECTORIES {
+            list_files(root, &root.join(directory), &mut paths)?;
         }
         let rust = paths.into_iter().filter(|path| path.ends_with(".rs"));
         let files: Result<Vec<_>, String> = rust
@@ -59,8 +59,9 @@ impl Sources {
         let mut files: Vec<Source> = files.into_iter().map(|(path, text)| Source::new(path, text)).collect();
         let test_files = test_files(&files);
         for file in &mut files {
-            let in_tests_folder = !file.is_shipped() && file.path.split('/').any(|part| part == "tests");
-            if in_tests_folder || test_files.contains(&file.path) {
+            let in_tests_directory =
+                !file.is_released() && file.path.split('/').any(|segment| segment == "tests");
+            if in_tests_directory || test_files.contains(&file.path) {
                 file.tests = std::iter::once(0..file.text.len()).collect();
             }
         }
@@ -69,8 +70,8 @@ impl Sources {
     }
 
     /// Returns the released code: the files in `crates/*/src`.
-    pub(super) fn shipped(&self) -> impl Iterator<Item = &Source> {
-        self.files.iter().filter(|file| file.is_shipped())
+    pub(super) fn released(&self) -> impl Iterator<Item = &Source> {
+        self.files.iter().filter(|file| file.is_released())
     }
 }
 
@@ -83,9 +84,9 @@ impl Source {
     }
 
     /// Returns whether the file is in `crates/*/src`.
-    pub(super) fn is_shipped(&self) -> bool {
-        let mut parts = self.path.split('/');
-        parts.next() == Some("crates") && parts.nth(1) == Some("src")
+    pub(super) fn is_released(&self) -> bool {
+        let mut segments = self.path.split('/');
+        segments.next() == Some("crates") && segments.nth(1) == Some("src")
     }
 
     /// Returns whether the code at offset `at` is compiled only for tests.
@@ -105,20 +106,20 @@ impl Source {
 
     /// Creates a violation of `rule` at offset `at` of this file.
     pub(super) fn violation(&self, rule: &'static str, at: usize, message: String) -> Violation {
-        Violation { rule, place: format!("{}:{}", self.path, self.line(at)), message }
+        Violation { rule, location: format!("{}:{}", self.path, self.line(at)), message }
     }
 }
 
 /// Appends the paths of all files under `directory` to `paths`, relative to `root`. Skips generated
 /// directories and most hidden ones. A missing `directory` is not an error.
-pub(super) fn list_files(root: &Path, folder: &Path, paths: &mut Vec<String>) -> Result<(), String> {
-    let in_folder = |error| format!("cannot read {}: {error}", folder.display());
-    if !folder.exists() {
+pub(super) fn list_files(root: &Path, directory: &Path, paths: &mut Vec<String>) -> Result<(), String> {
+    let read_error = |error| format!("cannot read {}: {error}", directory.display());
+    if !directory.exists() {
         return Ok(());
     }
     let mut entries: Vec<PathBuf> = Vec::new();
-    for entry in fs::read_dir(folder).map_err(in_folder)? {
-        entries.push(entry.map_err(in_folder)?.path());
+    for entry in fs::read_dir(directory).map_err(read_error)? {
+        entries.push(entry.map_err(read_error)?.path());
     }
     entries.sort();
     for path in entries {
@@ -145,9 +146,9 @@ fn test_files(files: &[Source]) -> BTreeSet<String> {
     let by_path: BTreeMap<&str, &Source> = files.iter().map(|file| (file.path.as_str(), file)).collect();
     let mut found = BTreeSet::new();
     let mut to_visit: Vec<(&Source, bool)> = files.iter().map(|file| (file, false)).collect();
-    while let Some((file, whole_file)) = to_visit.pop() {
+    while let Some((file, is_test_file)) = to_visit.pop() {
         for module in module_files(&file.text, &file.code, &file.tests) {
-            if !(whole_file || module.for_tests) {
+            if !(is_test_file || module.for_tests) {
                 continue;
             }
             let candidates = module_paths(&file.path, &module.name, module.path.as_deref());
@@ -165,30 +166,30 @@ fn test_files(files: &[Source]) -> BTreeSet<String> {
 /// value of its `#[path]` attribute, if any.
 fn module_paths(declaring: &str, name: &str, path: Option<&str>) -> Vec<String> {
     let file = Path::new(declaring);
-    let folder = file.parent().unwrap_or(Path::new(""));
+    let directory = file.parent().unwrap_or(Path::new(""));
     if let Some(path) = path {
-        return vec![normalized(&folder.join(path))];
+        return vec![normalized(&directory.join(path))];
     }
     let stem = file.file_stem().map(|stem| stem.to_string_lossy().into_owned()).unwrap_or_default();
     let base = if matches!(stem.as_str(), "mod" | "lib" | "main") {
-        folder.to_path_buf()
+        directory.to_path_buf()
     } else {
-        folder.join(stem)
+        directory.join(stem)
     };
     vec![normalized(&base.join(format!("{name}.rs"))), normalized(&base.join(name).join("mod.rs"))]
 }
 
 /// Returns `path` with `.` and `..` resolved, and with forward slashes.
 fn normalized(path: &Path) -> String {
-    let mut parts: Vec<String> = Vec::new();
+    let mut segments: Vec<String> = Vec::new();
     for component in path.components() {
         match component {
-            Component::ParentDir => drop(parts.pop()),
+            Component::ParentDir => drop(segments.pop()),
             Component::CurDir => {}
-            other => parts.push(other.as_os_str().to_string_lossy().into_owned()),
+            other => segments.push(other.as_os_str().to_string_lossy().into_owned()),
         }
     }
-    parts.join("/")
+    segments.join("/")
 }
 
 #[cfg(test)]
@@ -201,8 +202,8 @@ pub(super) mod tests {
     }
 
     /// Returns the locations of `violations`.
-    pub(in crate::tidy) fn places(violations: &[Violation]) -> Vec<&str> {
-        violations.iter().map(|violation| violation.place.as_str()).collect()
+    pub(in crate::tidy) fn locations(violations: &[Violation]) -> Vec<&str> {
+        violations.iter().map(|violation| violation.location.as_str()).collect()
     }
 
     fn test_files_of(files: &[(&str, &str)]) -> Vec<String> {
@@ -233,15 +234,15 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn what_is_shipped_lies_in_src_of_a_crate() {
+    fn released_code_is_in_the_src_directory_of_a_crate() {
         let sources = sources(&[
             ("crates/a/src/x/y.rs", ""),
             ("crates/a/examples/e.rs", ""),
             ("crates/a/tests/src/t.rs", ""),
             ("xtask/src/main.rs", ""),
         ]);
-        let shipped: Vec<&str> = sources.shipped().map(|file| file.path.as_str()).collect();
-        assert_eq!(shipped, ["crates/a/src/x/y.rs"]);
+        let released: Vec<&str> = sources.released().map(|file| file.path.as_str()).collect();
+        assert_eq!(released, ["crates/a/src/x/y.rs"]);
     }
 
     #[test]
@@ -252,11 +253,11 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn generated_and_hidden_folders_are_not_read() {
+    fn generated_and_hidden_directories_are_skipped() {
         let root = tempfile::tempdir().expect("a temporary directory can be created");
-        for folder in ["crates/a/src", "crates/a/target/debug", "crates/.hidden", "fuzz/corpus/x"] {
-            fs::create_dir_all(root.path().join(folder)).expect("the directory can be created");
-            fs::write(root.path().join(folder).join("f.rs"), "//! text").expect("the file can be written");
+        for directory in ["crates/a/src", "crates/a/target/debug", "crates/.hidden", "fuzz/corpus/x"] {
+            fs::create_dir_all(root.path().join(directory)).expect("the directory can be created");
+            fs::write(root.path().join(directory).join("f.rs"), "//! text").expect("the file can be written");
         }
         fs::write(root.path().join("crates/.git"), "gitdir: elsewhere").expect("the file can be written");
         let mut listed = Vec::new();

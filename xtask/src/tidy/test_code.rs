@@ -100,19 +100,19 @@ mod tests {
     }
 
     #[test]
-    fn a_test_module_is_a_region() {
+    fn test_module_is_a_region() {
         let code = "fn a() {}\n#[cfg(test)]\nmod tests { fn b() {} }\nfn c() {}";
         assert_eq!(in_tests(code), ["#[cfg(test)]\nmod tests { fn b() {} }"]);
     }
 
     #[test]
-    fn a_test_function_and_its_attributes_are_a_region() {
+    fn test_function_and_its_attributes_are_a_region() {
         let code = "#[test]\n#[ignore]\nfn a<A, B>(x: [u8; 2]) -> B { {} } fn b() {}";
         assert_eq!(in_tests(code), ["#[test]\n#[ignore]\nfn a<A, B>(x: [u8; 2]) -> B { {} }"]);
     }
 
     #[test]
-    fn fields_arms_and_declarations_end_where_they_end() {
+    fn regions_end_with_their_field_arm_or_declaration() {
         assert_eq!(in_tests("struct S { #[cfg(test)] a: u8, b: u8 }"), ["#[cfg(test)] a: u8,"]);
         assert_eq!(
             in_tests("match x { #[cfg(test)] A => f(1, 2), B => g() }"),
@@ -123,14 +123,14 @@ mod tests {
     }
 
     #[test]
-    fn other_conditions_are_no_tests() {
+    fn other_cfg_conditions_are_not_test_code() {
         assert!(in_tests("#[cfg(feature)] mod a {}").is_empty());
         assert!(in_tests("#[cfg(not(test))] mod a {}").is_empty());
         assert!(in_tests("#[cfg(any(test, x))] mod a {}").is_empty());
     }
 
     #[test]
-    fn a_whole_file_can_be_for_tests() {
+    fn inner_attribute_marks_the_entire_file() {
         assert_eq!(in_tests("#![cfg(test)]\nfn a() {}"), ["#![cfg(test)]\nfn a() {}"]);
     }
 

@@ -42,20 +42,20 @@ pub(super) fn check(root: &Path) -> Result<Vec<Violation>, String> {
         let bytes = fs::read(root.join(&path)).map_err(|error| format!("cannot read {path}: {error}"))?;
         // Skip binary files.
         if let Ok(text) = std::str::from_utf8(&bytes) {
-            found.extend(of_text(&path, text));
+            found.extend(check_text(&path, text));
         }
     }
     Ok(found)
 }
 
-fn of_text(path: &str, text: &str) -> Vec<Violation> {
+fn check_text(path: &str, text: &str) -> Vec<Violation> {
     let mut found = Vec::new();
     for (number, line) in text.lines().enumerate() {
         for &(start, end, how, reason) in WORDS {
             let word = format!("{start}{end}");
             if contains(line, &word, how) {
-                let place = format!("{path}:{}", number + 1);
-                found.push(Violation { rule: "words", place, message: format!("`{word}`: {reason}") });
+                let location = format!("{path}:{}", number + 1);
+                found.push(Violation { rule: "words", location, message: format!("`{word}`: {reason}") });
             }
         }
     }
@@ -76,28 +76,28 @@ mod tests {
     #[test]
     fn every_word_is_found_with_its_line() {
         for (start, end, _, _) in WORDS {
-            let found = of_text("a.md", &format!("one\ntwo {start}{end} three"));
+            let found = check_text("a.md", &format!("one\ntwo {start}{end} three"));
             assert_eq!(found.len(), 1, "{start}{end}");
-            assert_eq!(found[0].place, "a.md:2");
+            assert_eq!(found[0].location, "a.md:2");
         }
     }
 
     #[test]
-    fn parts_of_other_words_pass() {
-        assert!(of_text("a.md", "XX XXXX TO DO todo = \"warn\" /homepage /workers/ home/").is_empty());
+    fn substrings_of_other_words_pass() {
+        assert!(check_text("a.md", "XX XXXX TO DO todo = \"warn\" /homepage /workers/ home/").is_empty());
     }
 
     #[test]
-    fn files_of_any_kind_are_read_and_generated_ones_are_not() {
+    fn text_files_are_checked_except_generated_ones() {
         let root = tempfile::tempdir().expect("a temporary directory can be created");
         let text = format!("{}{}", WORDS[0].0, WORDS[0].1);
-        for folder in [".ci", "target", ".git"] {
-            fs::create_dir(root.path().join(folder)).expect("the directory can be created");
-            fs::write(root.path().join(folder).join("run"), &text).expect("the file can be written");
+        for directory in [".ci", "target", ".git"] {
+            fs::create_dir(root.path().join(directory)).expect("the directory can be created");
+            fs::write(root.path().join(directory).join("run"), &text).expect("the file can be written");
         }
         fs::write(root.path().join("binary"), b"\xFF\xFE").expect("the binary file can be written");
         let found = check(root.path()).expect("the files can be read");
         assert_eq!(found.len(), 1);
-        assert_eq!(found[0].place, ".ci/run:1");
+        assert_eq!(found[0].location, ".ci/run:1");
     }
 }

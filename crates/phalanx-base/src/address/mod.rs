@@ -155,23 +155,23 @@ pub(crate) mod tests {
         text.parse().expect(text)
     }
 
-    fn refusal(text: &str) -> AddressError {
+    fn parse_error(text: &str) -> AddressError {
         text.parse::<Address>().expect_err(text)
     }
 
     #[test]
-    fn the_scheme_may_be_left_out_and_is_printed() {
+    fn scheme_is_optional_and_always_printed() {
         assert_eq!(address("10.0.0.5:7000").to_string(), "phalanx://10.0.0.5:7000");
         assert_eq!(address("PHALANX://Control-1"), address("control-1"));
         assert_eq!(address("[::1]").to_string(), "phalanx://[::1]");
         assert_eq!(address("stack_control:7000").to_string(), "phalanx://stack_control:7000");
-        let whole = "phalanx://10.0.0.5:7000;transport=quic";
-        assert_eq!(address(whole).to_string(), whole);
+        let full = "phalanx://10.0.0.5:7000;transport=quic";
+        assert_eq!(address(full).to_string(), full);
         assert_eq!(format!("{:>20}|", address("a:1")), "       phalanx://a:1|");
     }
 
     #[test]
-    fn what_is_left_out_has_a_default() {
+    fn omitted_port_and_transport_have_defaults() {
         let short = address("control-1");
         assert_eq!((short.port(), short.explicit_port(), short.transport()), (7000, None, None));
         assert_eq!(short.socket_addr(), None);
@@ -182,34 +182,37 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn refusals_say_where_and_what() {
+    fn errors_report_position_and_cause() {
         let text = str::to_owned;
-        assert_eq!(refusal(""), AddressError::Empty { at: 0 });
-        assert_eq!(refusal("http://a"), AddressError::Scheme { found: text("http"), at: 0 });
-        assert_eq!(refusal("phalanx://"), AddressError::Host { at: 10, reason: HostError::Empty });
-        assert_eq!(refusal("::1"), AddressError::Host { at: 0, reason: HostError::Ipv6WithoutBrackets });
-        assert_eq!(refusal("[::1]x:1"), AddressError::Host { at: 0, reason: HostError::NotIpv6 });
-        assert_eq!(refusal("a:"), AddressError::Port { found: text(""), at: 2 });
-        assert_eq!(refusal("a:65536"), AddressError::Port { found: text("65536"), at: 2 });
-        assert_eq!(refusal("a:+7"), AddressError::Port { found: text("+7"), at: 2 });
-        assert_eq!(refusal("a:1/"), AddressError::Port { found: text("1/"), at: 2 });
-        assert_eq!(refusal("a:1;"), AddressError::Parameter { found: text(""), at: 4 });
-        assert_eq!(refusal("a;b=c"), AddressError::UnknownParameter { name: text("b"), at: 2 });
+        assert_eq!(parse_error(""), AddressError::Empty { at: 0 });
+        assert_eq!(parse_error("http://a"), AddressError::Scheme { found: text("http"), at: 0 });
+        assert_eq!(parse_error("phalanx://"), AddressError::Host { at: 10, reason: HostError::Empty });
+        assert_eq!(parse_error("::1"), AddressError::Host { at: 0, reason: HostError::Ipv6WithoutBrackets });
+        assert_eq!(parse_error("[::1]x:1"), AddressError::Host { at: 0, reason: HostError::NotIpv6 });
+        assert_eq!(parse_error("a:"), AddressError::Port { found: text(""), at: 2 });
+        assert_eq!(parse_error("a:65536"), AddressError::Port { found: text("65536"), at: 2 });
+        assert_eq!(parse_error("a:+7"), AddressError::Port { found: text("+7"), at: 2 });
+        assert_eq!(parse_error("a:1/"), AddressError::Port { found: text("1/"), at: 2 });
+        assert_eq!(parse_error("a:1;"), AddressError::Parameter { found: text(""), at: 4 });
+        assert_eq!(parse_error("a;b=c"), AddressError::UnknownParameter { name: text("b"), at: 2 });
         assert_eq!(
-            refusal("a;transport=quic;transport=quic"),
+            parse_error("a;transport=quic;transport=quic"),
             AddressError::RepeatedParameter { name: text("transport"), at: 17 }
         );
-        assert_eq!(refusal("a;transport=tcp"), AddressError::UnknownTransport { found: text("tcp"), at: 12 });
-        let length = Address::LENGTH_MAX + 1;
-        assert_eq!(refusal(&"a".repeat(length)), AddressError::TooLong { at: 0, length });
         assert_eq!(
-            refusal("a;b=c").to_string(),
+            parse_error("a;transport=tcp"),
+            AddressError::UnknownTransport { found: text("tcp"), at: 12 }
+        );
+        let length = Address::LENGTH_MAX + 1;
+        assert_eq!(parse_error(&"a".repeat(length)), AddressError::TooLong { at: 0, length });
+        assert_eq!(
+            parse_error("a;b=c").to_string(),
             "unknown parameter \"b\" at byte 2: this version supports only \"transport\""
         );
     }
 
     #[test]
-    fn the_longest_address_fits_its_cap() {
+    fn longest_address_fits_length_limit() {
         let label = "a".repeat(63);
         let name = format!("{label}.{label}.{label}.{}.", "a".repeat(61));
         let longest = format!("phalanx://{name}:65535;transport=quic");
@@ -219,7 +222,7 @@ pub(crate) mod tests {
 
     proptest! {
         #[test]
-        fn any_text_parses_or_is_refused(
+        fn arbitrary_text_round_trips_or_is_rejected(
             text in "\\PC{0,40}|(phalanx://)?[a-zA-Z0-9.:\\[\\]-]{0,20}(:[0-9]{0,5})?(;transport=quic)?"
         ) {
             if let Ok(address) = text.parse::<Address>() {
@@ -230,21 +233,21 @@ pub(crate) mod tests {
         }
 
         #[test]
-        fn every_address_survives_its_text_and_the_wire(address in any_address()) {
+        fn address_round_trips_through_text_and_serde(address in any_address()) {
             prop_assert_eq!(address.to_string().parse::<Address>(), Ok(address.clone()));
             let bytes = postcard::to_stdvec(&address).unwrap();
             prop_assert_eq!(postcard::from_bytes::<Address>(&bytes), Ok(address));
         }
 
         #[test]
-        fn every_socket_address_is_an_address(ip: IpAddr, port: u16) {
+        fn socket_address_converts_to_address(ip: IpAddr, port: u16) {
             let socket = SocketAddr::new(ip, port);
             prop_assert_eq!(Address::from(socket).socket_addr(), Some(socket));
             prop_assert_eq!(Address::from(socket), socket.to_string().parse::<Address>().unwrap());
         }
 
         #[test]
-        fn serde_refuses_what_the_parser_refuses(text in "\\PC{0,20}|[a-z0-9.:;=-]{0,20}") {
+        fn serde_and_parser_reject_the_same_input(text in "\\PC{0,20}|[a-z0-9.:;=-]{0,20}") {
             let bytes = postcard::to_stdvec(&text).unwrap();
             prop_assert_eq!(postcard::from_bytes::<Address>(&bytes).ok(), text.parse().ok());
         }

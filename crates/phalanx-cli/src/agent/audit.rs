@@ -6,17 +6,20 @@ use crate::config::Settings;
 use crate::exit::Failure;
 
 /// Name of the audit log's subdirectory in the data directory.
-const FOLDER: &str = "audit";
+const DIRECTORY: &str = "audit";
 
 pub(super) fn open(settings: &Settings) -> Result<AuditLog, Failure> {
-    let Some(folder) = settings.data_folder.as_ref().map(|folder| folder.join(FOLDER)) else {
+    let Some(directory) = settings.data_dir.as_ref().map(|directory| directory.join(DIRECTORY)) else {
         return Ok(AuditLog::default());
     };
-    if !settings.audit_is_must {
-        return Ok(AuditLog::in_folder(folder));
+    if !settings.is_audit_required {
+        return Ok(AuditLog::in_folder(directory));
     }
-    AuditLog::required_in_folder(&folder).map_err(|error| {
-        let words = "audit = \"must\" requires a writable audit log";
-        Failure::failed(format!("cannot open the audit log in {}: {error}; {words}", folder.display()))
+    AuditLog::required_in_folder(&directory).map_err(|error| {
+        let requirement = "audit = \"must\" requires a writable audit log";
+        Failure::failed(format!(
+            "cannot open the audit log in {}: {error}; {requirement}",
+            directory.display()
+        ))
     })
 }

@@ -7,7 +7,7 @@ const OPEN_FILES: u64 = 65_536;
 
 /// Raises the soft open-file limit to `OPEN_FILES`, or to the hard limit if that is lower. Shells and
 /// containers often start with 1,024.
-pub(super) fn allow_many() {
+pub(super) fn raise_limit() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let limit = getrlimit(Resource::Nofile);
     // `None` means unlimited.

@@ -24,10 +24,10 @@ impl Http {
     }
 
     /// Serves the HTTP API until the future is dropped.
-    pub(super) async fn serve(self, door: Door) {
+    pub(super) async fn serve(self, admission: Door) {
         if let Ok(address) = self.server.local_addr() {
             tracing::info!(%address, "serving the HTTP API");
         }
-        self.server.serve(Web::new(door).origins(self.settings.origins).router()).await;
+        self.server.serve(Web::new(admission).origins(self.settings.origins).router()).await;
     }
 }

@@ -37,7 +37,7 @@ impl Handlers {
             data: allowed.data.as_ref().map(|allowed| data(allowed, &settings.cluster)).transpose()?,
             #[cfg(feature = "kv")]
             kv: match &allowed.kv {
-                Some(allowed) => Some(kv(allowed, settings.data_folder.as_deref()).await?),
+                Some(allowed) => Some(kv(allowed, settings.data_dir.as_deref()).await?),
                 None => None,
             },
             #[cfg(feature = "files")]
@@ -63,7 +63,7 @@ pub(super) fn check(settings: &Settings) -> Result<(), Failure> {
     _allowed.files.as_ref().map(files).transpose()?;
     #[cfg(feature = "process")]
     if let Some(allowed) = &_allowed.process {
-        process_policy(allowed)?.verify().map_err(|error| refused(allowed, &error))?;
+        process_policy(allowed)?.verify().map_err(|error| policy_failure(allowed, &error))?;
     }
     #[cfg(feature = "wasm")]
     _allowed.wasm.as_ref().map(wasm_policy).transpose()?;
@@ -71,9 +71,9 @@ pub(super) fn check(settings: &Settings) -> Result<(), Failure> {
 }
 
 fn data(allowed: &crate::config::DataSettings, cluster: &str) -> Result<phalanx::DataServer, Failure> {
-    use phalanx::{DepotConfig, SystemWallClock, WallClock};
-    let config = DepotConfig { cluster: cluster.to_owned(), bytes_max: allowed.bytes_max };
-    let server = phalanx::DataServer::open(&allowed.folder, config, || SystemWallClock.unix_ms());
+    use phalanx::{ReplicaStoreConfig, SystemWallClock, WallClock};
+    let config = ReplicaStoreConfig { cluster: cluster.to_owned(), bytes_max: allowed.bytes_max };
+    let server = phalanx::DataServer::open(&allowed.directory, config, || SystemWallClock.unix_ms());
     server.map_err(Failure::usage)
 }
 
@@ -81,7 +81,7 @@ fn data(allowed: &crate::config::DataSettings, cluster: &str) -> Result<phalanx:
 #[cfg(feature = "kv")]
 async fn kv(
     allowed: &crate::config::KvSettings,
-    data_folder: Option<&std::path::Path>,
+    data_dir: Option<&std::path::Path>,
 ) -> Result<drivers::kv::KvStore, Failure> {
     use drivers::kv::{KvLimits, KvOpenError, KvStore};
     let limits = KvLimits {
@@ -91,12 +91,13 @@ async fn kv(
         ..KvLimits::default()
     };
     let entropy = phalanx::SystemEntropy::new();
-    let Some(folder) = data_folder.map(|folder| folder.join("kv")) else {
+    let Some(directory) = data_dir.map(|directory| directory.join("kv")) else {
         tracing::warn!("data-dir is not set: the key-value store will be lost when the agent exits");
         return Ok(KvStore::new(limits, &entropy));
     };
     let is_in_use = |error: &KvOpenError| matches!(error, KvOpenError::InUse { .. });
-    let opened = super::node::first_free(|| KvStore::open(&folder, limits, &entropy), is_in_use).await;
+    let opened =
+        super::node::retry_while_in_use(|| KvStore::open(&directory, limits, &entropy), is_in_use).await;
     opened.map_err(Failure::failed)
 }
 
@@ -107,13 +108,13 @@ fn files(allowed: &crate::config::FilesSettings) -> Result<drivers::files::FileS
     if let Some(bytes) = allowed.file_bytes_max {
         policy = policy.file_bytes_max(bytes);
     }
-    for (name, (folder, access)) in &allowed.roots {
+    for (name, (directory, access)) in &allowed.roots {
         let access = match access {
             crate::config::Access::Read => Access::Read,
             crate::config::Access::Write => Access::Write,
             crate::config::Access::ReadWrite => Access::ReadWrite,
         };
-        policy = policy.root(name, folder, access);
+        policy = policy.root(name, directory, access);
     }
     FileServer::open(&policy).map_err(Failure::usage)
 }
@@ -121,23 +122,26 @@ fn files(allowed: &crate::config::FilesSettings) -> Result<drivers::files::FileS
 #[cfg(feature = "process")]
 fn process(allowed: &crate::config::ProcessSettings) -> Result<drivers::process::Programs, Failure> {
     let programs = drivers::process::Programs::new(process_policy(allowed)?);
-    programs.map_err(|error| refused(allowed, &error))
+    programs.map_err(|error| policy_failure(allowed, &error))
 }
 
 /// Converts an error in the process driver's policy into a usage error that names the offending configuration
 /// key.
 #[cfg(feature = "process")]
-fn refused(allowed: &crate::config::ProcessSettings, error: &drivers::process::PolicyError) -> Failure {
+fn policy_failure(
+    allowed: &crate::config::ProcessSettings,
+    error: &drivers::process::PolicyError,
+) -> Failure {
     use crate::size::Size;
     use drivers::process::PolicyError;
     let key = match error {
         PolicyError::LogBytes(bytes) => {
-            let (one, all) = (Size(*bytes), Size(allowed.logs_bytes_max));
-            let words = format!(
-                "drivers.process.log-bytes-max is {one}: it must be at least 2 MiB and at most \
-                 logs-bytes-max ({all})"
+            let (per_program, total) = (Size(*bytes), Size(allowed.logs_bytes_max));
+            let message = format!(
+                "drivers.process.log-bytes-max is {per_program}: it must be at least 2 MiB and at most \
+                 logs-bytes-max ({total})"
             );
-            return Failure::usage(words);
+            return Failure::usage(message);
         }
         PolicyError::Program(_) => "programs",
         PolicyError::Root { .. } => "roots",
@@ -220,11 +224,11 @@ fn docker_policy(allowed: &crate::config::DockerSettings) -> drivers::docker::Po
         .on_orphans(if allowed.reports_orphans { OnOrphans::Report } else { OnOrphans::Remove });
     policy = allowed.images.iter().fold(policy, Policy::allow_image);
     policy = allowed.networks.iter().fold(policy, Policy::allow_network);
-    for (folder, own) in &allowed.folders {
-        policy = policy.allow_folder(folder, access(*own));
+    for (directory, mode) in &allowed.directories {
+        policy = policy.allow_directory(directory, access(*mode));
     }
-    for (volume, own) in &allowed.volumes {
-        policy = policy.allow_volume(volume, access(*own));
+    for (volume, mode) in &allowed.volumes {
+        policy = policy.allow_volume(volume, access(*mode));
     }
     if let Some(ports) = &allowed.ports {
         policy = policy.allow_ports(ports.address, ports.ports.clone());
@@ -255,7 +259,7 @@ fn wasm_policy(allowed: &crate::config::WasmSettings) -> Result<drivers::wasm::W
         tasks_max: allowed.tasks_max,
         ..WasmLimits::default()
     };
-    let policy = allowed.folder.as_ref().map_or_else(WasmPolicy::in_memory, WasmPolicy::kept_in);
+    let policy = allowed.directory.as_ref().map_or_else(WasmPolicy::in_memory, WasmPolicy::kept_in);
     let mut policy = policy.limits(limits);
     for (name, key) in &allowed.signers {
         policy = policy.allow_signer(name, key.parse().map_err(Failure::usage)?);

@@ -42,22 +42,22 @@ const LEVELS: [(&str, &str); 9] = [
 
 /// Parses a log filter, and rejects the level names of other logging systems.
 pub(super) fn filter(text: &str) -> Result<EnvFilter, Failure> {
-    let wrong = |words: String| Failure::usage(format!("log = {text:?}: {words}"));
-    let levels = text.split(',').map(|part| part.rsplit('=').next().unwrap_or_default().trim());
+    let invalid = |message: String| Failure::usage(format!("log = {text:?}: {message}"));
+    let levels = text.split(',').map(|directive| directive.rsplit('=').next().unwrap_or_default().trim());
     for level in levels {
         if let Some((_, known)) = LEVELS.iter().find(|(other, _)| level.eq_ignore_ascii_case(other)) {
-            return Err(wrong(format!("unknown level {level}: use {known}")));
+            return Err(invalid(format!("unknown level {level}: use {known}")));
         }
     }
     text.parse().map_err(|error| {
-        wrong(format!("{error}: use a level such as info, or a directive such as phalanx=debug"))
+        invalid(format!("{error}: use a level such as info, or a directive such as phalanx=debug"))
     })
 }
 
 /// Installs the global log subscriber and the panic hook.
 pub(super) fn start(settings: &Log) -> Result<Filter, Failure> {
     let (filter, handle) = reload::Layer::new(filter(&settings.filter)?);
-    let log = errors::begin_log(settings.is_json).map_err(Failure::failed)?;
+    let log = errors::start_log(settings.is_json).map_err(Failure::failed)?;
     let lines = fmt::layer()
         .with_writer(move || log.clone())
         // Reporting a failed write would itself panic.
@@ -76,12 +76,12 @@ fn log_panic(panic: &PanicHookInfo<'_>) {
     let thread = thread::current();
     let thread = thread.name().unwrap_or("unnamed");
     let at = panic.location().map(ToString::to_string).unwrap_or_default();
-    let words = panic.payload_as_str().unwrap_or("(no message)");
+    let message = panic.payload_as_str().unwrap_or("(no message)");
     let backtrace = Backtrace::capture();
     if backtrace.status() == BacktraceStatus::Captured {
-        tracing::error!(thread, at, "panicked: {words}\n{backtrace}");
+        tracing::error!(thread, at, "panicked: {message}\n{backtrace}");
     } else {
-        tracing::error!(thread, at, "panicked: {words}");
+        tracing::error!(thread, at, "panicked: {message}");
     }
 }
 
@@ -90,13 +90,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_level_that_others_have_hides_no_log() {
+    fn foreign_level_names_are_rejected() {
         for good in ["info", "DEBUG", "warn,phalanx=debug", "off", "phalanx"] {
             assert!(filter(good).is_ok(), "{good}");
         }
-        for (wrong, right) in [("warning", "warn"), ("info,phalanx=Verbose", "debug"), ("none", "off")] {
+        for (wrong, expected) in [("warning", "warn"), ("info,phalanx=Verbose", "debug"), ("none", "off")] {
             let refused = filter(wrong).unwrap_err().to_string();
-            assert!(refused.contains(&format!("use {right}")), "{refused}");
+            assert!(refused.contains(&format!("use {expected}")), "{refused}");
         }
         assert!(filter("phalanx=loud").unwrap_err().to_string().contains("such as info"));
     }

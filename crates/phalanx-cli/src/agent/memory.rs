@@ -2,7 +2,7 @@
 
 /// Disables core dumps and keeps other processes of the same user from reading the agent's memory. Programs
 /// that the agent starts are not affected.
-pub(super) fn guard() {
+pub(super) fn protect() {
     #[cfg(target_os = "linux")]
     let guarded = {
         use rustix::process::{DumpableBehavior, set_dumpable_behavior};

@@ -17,43 +17,53 @@ use tokio::time::timeout;
 
 /// Timeout for fetching another node's metrics. It is shorter than Prometheus's scrape timeout, so that
 /// Prometheus receives the reason for a failure.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(8);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The path at which a control node serves the metrics of any node.
-const OF_NODE: &str = "/v1/metrics";
+const NODE_METRICS_PATH: &str = "/v1/metrics";
 
 pub(super) fn routes() -> Router<Operated> {
     Router::new()
-        .route("/metrics", get(own))
-        .route(OF_NODE, get(of_node))
+        .route("/metrics", get(local_metrics))
+        .route(NODE_METRICS_PATH, get(node_metrics))
         .route("/v1/prometheus/targets", get(targets))
 }
 
-async fn own(State(node): State<Operated>, headers: HeaderMap) -> Response {
-    told(&headers, &node.metrics().read().await)
+async fn local_metrics(State(node): State<Operated>, headers: HeaderMap) -> Response {
+    metrics_response(&headers, &node.metrics().read().await)
 }
 
-async fn of_node(State(node): State<Operated>, headers: HeaderMap, RawQuery(query): RawQuery) -> Response {
-    let Operated::Control(control) = node else { return of_worker() };
+async fn node_metrics(
+    State(node): State<Operated>,
+    headers: HeaderMap,
+    RawQuery(query): RawQuery,
+) -> Response {
+    let Operated::Control(control) = node else { return control_only() };
     // Node names contain no characters that need percent-encoding.
-    let name = query.as_deref().unwrap_or_default().split('&').find_map(|part| part.strip_prefix("node="));
+    let name =
+        query.as_deref().unwrap_or_default().split('&').find_map(|parameter| parameter.strip_prefix("node="));
     let name = match NodeId::new(name.unwrap_or_default()) {
         Ok(name) => name,
-        Err(error) => return failed(StatusCode::BAD_REQUEST, &format!("{OF_NODE}?node=NAME: {error}")),
+        Err(error) => {
+            return error_response(
+                StatusCode::BAD_REQUEST,
+                &format!("{NODE_METRICS_PATH}?node=NAME: {error}"),
+            );
+        }
     };
-    match timeout(ANSWERED_WITHIN, control.metrics_of(&name)).await {
-        Ok(Ok(families)) => told(&headers, &families),
-        Ok(Err(error)) => failed(StatusCode::BAD_GATEWAY, &format!("{name}: {error}")),
-        Err(_) => failed(StatusCode::GATEWAY_TIMEOUT, &format!("{name} did not respond in time")),
+    match timeout(FETCH_TIMEOUT, control.metrics_of(&name)).await {
+        Ok(Ok(families)) => metrics_response(&headers, &families),
+        Ok(Err(error)) => error_response(StatusCode::BAD_GATEWAY, &format!("{name}: {error}")),
+        Err(_) => error_response(StatusCode::GATEWAY_TIMEOUT, &format!("{name} did not respond in time")),
     }
 }
 
 /// Lists all nodes as Prometheus targets that are scraped through this control node. Missing workers are
 /// included, so that the scraper sees them as down.
 async fn targets(State(node): State<Operated>, headers: HeaderMap) -> Response {
-    let Operated::Control(control) = node else { return of_worker() };
-    let Some(here) = headers.get(header::HOST).and_then(|host| host.to_str().ok()) else {
-        return failed(
+    let Operated::Control(control) = node else { return control_only() };
+    let Some(own_host) = headers.get(header::HOST).and_then(|host| host.to_str().ok()) else {
+        return error_response(
             StatusCode::BAD_REQUEST,
             "the request has no Host header, which is needed for the targets' address",
         );
@@ -65,35 +75,35 @@ async fn targets(State(node): State<Operated>, headers: HeaderMap) -> Response {
     nodes.extend(control.missing().iter().map(|missing| missing.node.clone()));
     let target = |node: &NodeId| -> Value {
         json!({
-            "targets": [here],
+            "targets": [own_host],
             "labels": {
-                "__metrics_path__": OF_NODE,
+                "__metrics_path__": NODE_METRICS_PATH,
                 "__param_node": node.as_str(),
                 "instance": node.as_str(),
             },
         })
     };
     let list: Vec<Value> = nodes.iter().map(target).collect();
-    brief(([(header::CONTENT_TYPE, "application/json")], Value::from(list).to_string()))
+    with_close(([(header::CONTENT_TYPE, "application/json")], Value::from(list).to_string()))
 }
 
 /// Returns the error response for an endpoint that only control nodes serve.
-fn of_worker() -> Response {
-    failed(StatusCode::NOT_FOUND, "this node is a worker: send the request to a control node")
+fn control_only() -> Response {
+    error_response(StatusCode::NOT_FOUND, "this node is a worker: send the request to a control node")
 }
 
-fn told(headers: &HeaderMap, families: &[MetricFamily]) -> Response {
+fn metrics_response(headers: &HeaderMap, families: &[MetricFamily]) -> Response {
     let accept = headers.get(header::ACCEPT).and_then(|accept| accept.to_str().ok());
     let format = MetricsFormat::accepted(accept.unwrap_or_default());
-    brief(([(header::CONTENT_TYPE, format.content_type())], format.write(families)))
+    with_close(([(header::CONTENT_TYPE, format.content_type())], format.write(families)))
 }
 
-fn failed(code: StatusCode, words: &str) -> Response {
-    brief((code, words.to_owned() + "\n"))
+fn error_response(code: StatusCode, message: &str) -> Response {
+    with_close((code, message.to_owned() + "\n"))
 }
 
 /// Adds `Connection: close` to a response. The listener accepts few connections, and a scraper would keep one
 /// open per node.
-fn brief(answer: impl IntoResponse) -> Response {
-    ([(header::CONNECTION, "close")], answer).into_response()
+fn with_close(response: impl IntoResponse) -> Response {
+    ([(header::CONNECTION, "close")], response).into_response()
 }

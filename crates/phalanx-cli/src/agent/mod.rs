@@ -29,7 +29,7 @@ use phalanx_operator::{Operated, Server, Socket};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::config::{Settings, Source, likely_mistakes};
+use crate::config::{Settings, Source, misspelled_variables};
 use crate::exit::{Exit, Failure};
 use http::Http;
 use node::Node;
@@ -43,15 +43,15 @@ use traces::Traces;
 const GIVE_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The reason why the agent shuts down.
-enum Ending {
+enum ShutdownReason {
     /// A signal arrived, or an operator asked the node to leave.
-    Asked,
+    Requested,
     /// The expected control nodes did not join in time. Holds the explanation.
     GaveUp(String),
     /// The node stopped on its own.
-    Ended,
+    NodeStopped,
     /// One of the agent's tasks panicked, and the node would keep running without it.
-    Broken,
+    Panicked,
 }
 
 /// Checks whether an agent could start on this machine with these settings, without side effects.
@@ -67,18 +67,18 @@ pub(crate) fn check(settings: &Settings) -> Result<(), Failure> {
 /// Runs a node until it is asked to leave, stops on its own, or fails.
 pub(crate) async fn run(settings: Settings, source: Source) -> Result<(), Failure> {
     let filter = log::start(&settings.log)?;
-    memory::guard();
-    files::allow_many();
-    let (secrets, proof, warning) = SecretFile::open(&settings)?;
-    warn(&settings, warning, proof.has_secret());
+    memory::protect();
+    files::raise_limit();
+    let (secrets, credential, warning) = SecretFile::open(&settings)?;
+    warn(&settings, warning, credential.has_secret());
     let mut signals = Signals::listen()?;
     let socket = Socket::bind(&settings.socket).await.map_err(Failure::failed)?;
     let probe = Probe::bind_at(settings.probe).await?;
     let http = Http::bind_at(settings.http.clone()).await?;
     let mqtt = mqtt::Listeners::check(&settings.mqtt)?;
-    let reload = Reload::listen(&settings, source, filter, mqtt.certificates(), secrets.again())?;
+    let reload = Reload::listen(&settings, source, filter, mqtt.certificates(), secrets.reload_trigger())?;
     let (audit, traces) = (audit::open(&settings)?, Traces::open(&settings)?);
-    let node = Node::start(&settings, proof, &traces).await?;
+    let node = Node::start(&settings, credential, &traces).await?;
     if let Err(failure) = node.open(mqtt).await {
         node.shutdown().await;
         return Err(failure);
@@ -89,9 +89,9 @@ pub(crate) async fn run(settings: Settings, source: Source) -> Result<(), Failur
         cluster = settings.cluster, "node started"
     );
     let server = Server::start_audited(operated.clone(), Some(socket), audit);
-    let mut serving = probe.map(|probe| tokio::spawn(probe.serve(operated.clone())));
-    let mut answering = http.map(|http| tokio::spawn(http.serve(server.door())));
-    let mut telling = tokio::spawn(systemd::tell(operated.clone()));
+    let mut probe_task = probe.map(|probe| tokio::spawn(probe.serve(operated.clone())));
+    let mut http_task = http.map(|http| tokio::spawn(http.serve(server.door())));
+    let mut systemd_task = tokio::spawn(systemd::report_status(operated.clone()));
     let mut provisioning = match (&operated, settings.provision) {
         (Operated::Control(control), Some(provision)) => {
             Some(tokio::spawn(provision::run(control.clone(), provision, settings.cluster)))
@@ -99,27 +99,27 @@ pub(crate) async fn run(settings: Settings, source: Source) -> Result<(), Failur
         _ => None,
     };
 
-    let ending = tokio::select! {
+    let reason = tokio::select! {
         biased;
-        () = signals.next() => Ending::Asked,
-        () = reload.follow() => Ending::Asked,
+        () = signals.next() => ShutdownReason::Requested,
+        () = reload.follow() => ShutdownReason::Requested,
         never = secrets.follow(&node) => match never {},
-        () = server.leave_asked() => Ending::Asked,
-        () = node.stopped() => Ending::Ended,
-        words = gave_up(&operated) => Ending::GaveUp(words),
-        () = server.has_panicked() => Ending::Broken,
-        () = panics(Some(&mut telling)) => Ending::Broken,
-        () = panics(serving.as_mut()) => Ending::Broken,
-        () = panics(answering.as_mut()) => Ending::Broken,
-        () = panics(provisioning.as_mut()) => Ending::Broken,
+        () = server.leave_asked() => ShutdownReason::Requested,
+        () = node.stopped() => ShutdownReason::NodeStopped,
+        message = gave_up(&operated) => ShutdownReason::GaveUp(message),
+        () = server.has_panicked() => ShutdownReason::Panicked,
+        () = wait_for_panic(Some(&mut systemd_task)) => ShutdownReason::Panicked,
+        () = wait_for_panic(probe_task.as_mut()) => ShutdownReason::Panicked,
+        () = wait_for_panic(http_task.as_mut()) => ShutdownReason::Panicked,
+        () = wait_for_panic(provisioning.as_mut()) => ShutdownReason::Panicked,
     };
-    telling.abort();
+    systemd_task.abort();
     if let Some(provisioning) = provisioning {
         provisioning.abort();
     }
-    let result = end(&node, ending, &mut signals).await;
-    for serving in serving.into_iter().chain(answering) {
-        serving.abort();
+    let result = shut_down(&node, reason, &mut signals).await;
+    for probe_task in probe_task.into_iter().chain(http_task) {
+        probe_task.abort();
     }
     server.close().await;
     traces.close().await;
@@ -127,19 +127,19 @@ pub(crate) async fn run(settings: Settings, source: Source) -> Result<(), Failur
 }
 
 /// Logs warnings about likely configuration mistakes that do not prevent the node from running.
-fn warn(settings: &Settings, of_credential: Option<String>, has_secret: bool) {
+fn warn(settings: &Settings, credential_warning: Option<String>, has_secret: bool) {
     let variables = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
     let drivers = settings.drivers.warnings(has_secret);
-    let overruled = settings.overruled.iter().cloned();
-    for warning in overruled.chain(of_credential).chain(drivers).chain(likely_mistakes(variables)) {
+    let overrides = settings.overrides.iter().cloned();
+    for warning in overrides.chain(credential_warning).chain(drivers).chain(misspelled_variables(variables)) {
         tracing::warn!("{warning}");
     }
 }
 
 /// Completes if the given task panics. Stays pending otherwise.
-async fn panics(part: Option<&mut JoinHandle<()>>) {
-    if let Some(part) = part
-        && part.await.is_err_and(|error| error.is_panic())
+async fn wait_for_panic(task: Option<&mut JoinHandle<()>>) {
+    if let Some(task) = task
+        && task.await.is_err_and(|error| error.is_panic())
     {
         return;
     }
@@ -159,9 +159,9 @@ async fn gave_up(node: &Operated) -> String {
     std::future::pending().await
 }
 
-async fn end(node: &Node, ending: Ending, signals: &mut Signals) -> Result<(), Failure> {
-    match ending {
-        Ending::Asked => {
+async fn shut_down(node: &Node, cause: ShutdownReason, signals: &mut Signals) -> Result<(), Failure> {
+    match cause {
+        ShutdownReason::Requested => {
             systemd::stopping("leaving the cluster");
             tracing::info!("leaving the cluster; send a second signal to exit immediately");
             tokio::select! {
@@ -171,26 +171,26 @@ async fn end(node: &Node, ending: Ending, signals: &mut Signals) -> Result<(), F
                 never = systemd::extend_stop_timeout() => match never {},
             }
         }
-        Ending::GaveUp(words) => {
-            systemd::stopping(&words);
+        ShutdownReason::GaveUp(message) => {
+            systemd::stopping(&message);
             // The node is not serving yet, so cutting the shutdown short affects no caller.
             let _ = timeout(GIVE_UP_TIMEOUT, node.shutdown()).await;
-            Err(Failure::new(Exit::Unreachable, words))
+            Err(Failure::new(Exit::Unreachable, message))
         }
-        Ending::Broken => {
-            let words = "the agent is exiting because one of its tasks panicked; restart it, and report this as \
+        ShutdownReason::Panicked => {
+            let message = "the agent is exiting because one of its tasks panicked; restart it, and report this as \
                  a bug in phalanx";
-            systemd::stopping(words);
-            tracing::error!("{words}");
+            systemd::stopping(message);
+            tracing::error!("{message}");
             tokio::select! {
                 biased;
                 () = signals.next() => {}
                 () = node.shutdown() => {}
                 never = systemd::extend_stop_timeout() => match never {},
             }
-            Err(Failure::failed(words))
+            Err(Failure::failed(message))
         }
-        Ending::Ended => {
+        ShutdownReason::NodeStopped => {
             let reason = node.reason().await;
             systemd::stopping(&reason);
             Err(Failure::failed(reason))

@@ -73,10 +73,10 @@ impl Listeners {
     pub(super) async fn open(self, control: &Control) -> Result<(), Failure> {
         for Listener { key, mqtt, .. } in self.0 {
             let address = control.topics().listen_mqtt(mqtt).await.map_err(|error| {
-                let words = format!("{key}: {error}");
+                let message = format!("{key}: {error}");
                 match error {
-                    MqttError::Certificate { .. } | MqttError::OpenToOthers { .. } => Failure::usage(words),
-                    _ => Failure::failed(words),
+                    MqttError::Certificate { .. } | MqttError::OpenToOthers { .. } => Failure::usage(message),
+                    _ => Failure::failed(message),
                 }
             })?;
             tracing::info!(%address, key, "listening for MQTT clients");
@@ -142,23 +142,23 @@ impl TlsFiles {
 
 /// Reads and normalizes a PEM file. `key` is the configuration key to name in errors.
 fn read(key: &str, path: &Path) -> Result<Vec<u8>, Failure> {
-    let wrong = |words: &dyn Display| Failure::usage(format!("{key}: {}: {words}", path.display()));
+    let invalid = |message: &dyn Display| Failure::usage(format!("{key}: {}: {message}", path.display()));
     let mut bytes = Zeroizing::new(Vec::new());
-    let file = File::open(path).map_err(|error| wrong(&error))?;
-    file.take(PEM_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(|error| wrong(&error))?;
+    let file = File::open(path).map_err(|error| invalid(&error))?;
+    file.take(PEM_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(|error| invalid(&error))?;
     if bytes.len() as u64 > PEM_BYTES_MAX {
-        return Err(wrong(&"too large for a PEM file"));
+        return Err(invalid(&"too large for a PEM file"));
     }
-    let pem = pem(&bytes);
+    let pem = normalize_pem(&bytes);
     if !pem.starts_with(b"-----BEGIN ") && !pem.windows(12).any(|bytes| bytes == b"\n-----BEGIN ") {
-        return Err(wrong(&"not a PEM file (no -----BEGIN line): convert it with openssl"));
+        return Err(invalid(&"not a PEM file (no -----BEGIN line): convert it with openssl"));
     }
     Ok(pem)
 }
 
 /// Normalizes PEM text that an editor, a mail client or Windows has altered. Returns UTF-8 without a byte
 /// order mark, indentation or blank lines.
-fn pem(bytes: &[u8]) -> Vec<u8> {
+fn normalize_pem(bytes: &[u8]) -> Vec<u8> {
     let wide = |unit: fn([u8; 2]) -> u16, bytes: &[u8]| {
         let units = bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]]));
         let letters = char::decode_utf16(units).map(|letter| letter.unwrap_or(char::REPLACEMENT_CHARACTER));
@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_are_read_as_people_save_them() {
+    fn pem_is_normalized_from_any_encoding() {
         const PEM: &str = "-----BEGIN CERTIFICATE-----\nMIIB\n-----END CERTIFICATE-----\n";
         let windows = PEM.replace('\n', "\r\n");
         let wide = |unit: fn(u16) -> [u8; 2]| {
@@ -193,17 +193,17 @@ mod tests {
             PEM.into(),
         ];
         for saved in saved {
-            assert_eq!(pem(&saved), PEM.as_bytes(), "{}", saved.escape_ascii());
+            assert_eq!(normalize_pem(&saved), PEM.as_bytes(), "{}", saved.escape_ascii());
         }
     }
 
     #[test]
-    fn what_is_no_pem_is_told_with_its_key() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("c.der");
+    fn non_pem_file_error_names_the_key() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("c.der");
         std::fs::write(&path, [0x30, 0x82]).unwrap();
-        let told = read("mqtt-certificate", &path).unwrap_err().to_string();
-        assert!(told.starts_with("mqtt-certificate: ") && told.contains("openssl"), "{told}");
+        let message = read("mqtt-certificate", &path).unwrap_err().to_string();
+        assert!(message.starts_with("mqtt-certificate: ") && message.contains("openssl"), "{message}");
         std::fs::write(&path, "Subject: CN=a\n-----BEGIN CERTIFICATE-----\n").unwrap();
         assert!(read("mqtt-certificate", &path).is_ok(), "openssl writes text before the PEM block");
     }

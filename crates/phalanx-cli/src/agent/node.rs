@@ -17,19 +17,19 @@ use super::jobs::{Handlers, with_jobs};
 use super::mqtt::Listeners;
 use super::traces::Traces;
 use crate::config::{Preset, Settings};
-use crate::credential::Proof;
+use crate::credential::NodeCredential;
 use crate::exit::Failure;
 
 /// File name of the node's store in the data directory.
 const STORE: &str = "node.redb";
 
 /// File mode of the data directory: accessible to its owner only.
-const FOLDER_MODE: u32 = 0o700;
+const DIRECTORY_MODE: u32 = 0o700;
 
 /// Number of attempts to open a store that another process has locked. With the backoff, they take three
 /// seconds in total.
-const IN_USE_TRIES: usize = 60;
-const IN_USE_PAUSE: Duration = Duration::from_millis(50);
+const IN_USE_ATTEMPTS: usize = 60;
+const IN_USE_BACKOFF: Duration = Duration::from_millis(50);
 
 /// Timeout for reading a stopped node's last events to find out why it stopped.
 const REASON_TIMEOUT: Duration = Duration::from_secs(1);
@@ -64,11 +64,15 @@ macro_rules! configure {
 }
 
 impl Node {
-    pub(super) async fn start(settings: &Settings, proof: Proof, traces: &Traces) -> Result<Self, Failure> {
+    pub(super) async fn start(
+        settings: &Settings,
+        node_credential: NodeCredential,
+        traces: &Traces,
+    ) -> Result<Self, Failure> {
         let cluster = settings.cluster.as_str();
         let handlers = Handlers::open(settings).await?;
-        let started = match (settings.role, proof) {
-            (Role::Control, Proof::Shared(credential)) => {
+        let started = match (settings.role, node_credential) {
+            (Role::Control, NodeCredential::Shared(credential)) => {
                 let mut builder =
                     configure!(Control::builder(cluster, credential), settings, handlers, traces)
                         .weight(settings.weight)
@@ -83,11 +87,11 @@ impl Node {
                 }
                 builder.start().await.map(|control| Self::Control(Box::new(control)))
             }
-            (_, Proof::Shared(credential)) => {
+            (_, NodeCredential::Shared(credential)) => {
                 let builder = configure!(Worker::builder(cluster, credential), settings, handlers, traces);
                 builder.start().await.map(Self::Worker)
             }
-            (_, Proof::Invited(invitation)) => {
+            (_, NodeCredential::Invited(invitation)) => {
                 let builder = configure!(Worker::invited(&invitation), settings, handlers, traces);
                 builder.start().await.map(Self::Worker)
             }
@@ -120,10 +124,10 @@ impl Node {
         }
     }
 
-    pub(super) fn note_unread_secrets(&self, why: &str) {
+    pub(super) fn note_unread_secrets(&self, reason: &str) {
         match self {
-            Self::Control(control) => control.note_unread_secrets(why),
-            Self::Worker(worker) => worker.note_unread_credential(why),
+            Self::Control(control) => control.note_unread_secrets(reason),
+            Self::Worker(worker) => worker.note_unread_credential(reason),
         }
     }
 
@@ -168,9 +172,9 @@ impl Node {
             Self::Control(control) => (control.panic(), control.subscribe_since(0)),
             Self::Worker(worker) => (worker.panic(), worker.subscribe_since(0)),
         };
-        if let Some(words) = panic {
+        if let Some(message) = panic {
             return format!(
-                "the node stopped because one of its tasks panicked: {words}; restart it, and report \
+                "the node stopped because one of its tasks panicked: {message}; restart it, and report \
                  this as a bug in phalanx"
             );
         }
@@ -207,19 +211,19 @@ fn config(settings: &Settings) -> Config {
 
 async fn environment(settings: &Settings) -> Result<Environment, Failure> {
     let environment = Environment::real().map_err(Failure::failed)?;
-    let Some(folder) = settings.data_folder.as_deref() else {
+    let Some(directory) = settings.data_dir.as_deref() else {
         tracing::warn!(
             "data-dir is not set: after a restart, this node will be a new node with no known peers"
         );
         return Ok(environment);
     };
-    let made = DirBuilder::new().recursive(true).mode(FOLDER_MODE).create(folder);
+    let made = DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(directory);
     made.map_err(|error| {
-        Failure::failed(format!("cannot create the data directory {}: {error}", folder.display()))
+        Failure::failed(format!("cannot create the data directory {}: {error}", directory.display()))
     })?;
-    let path = folder.join(STORE);
-    let opened = first_free(|| open_store(&path, settings.role), is_in_use).await;
-    let environment = environment.with_meter(SystemMeter::for_directory(folder));
+    let path = directory.join(STORE);
+    let opened = retry_while_in_use(|| open_store(&path, settings.role), is_in_use).await;
+    let environment = environment.with_meter(SystemMeter::for_directory(directory));
     Ok(environment.with_store(opened.map_err(Failure::failed)?))
 }
 
@@ -244,13 +248,13 @@ fn open_store(path: &Path, role: Role) -> Result<FileStore, StoreError> {
 
 /// Calls `open`, and retries while the file or directory is locked, because the process that holds the lock
 /// may be about to exit.
-pub(super) async fn first_free<T, E>(
+pub(super) async fn retry_while_in_use<T, E>(
     open: impl Fn() -> Result<T, E>,
     is_in_use: impl Fn(&E) -> bool,
 ) -> Result<T, E> {
-    for _ in 0..IN_USE_TRIES {
+    for _ in 0..IN_USE_ATTEMPTS {
         match open() {
-            Err(error) if is_in_use(&error) => sleep(IN_USE_PAUSE).await,
+            Err(error) if is_in_use(&error) => sleep(IN_USE_BACKOFF).await,
             opened => return opened,
         }
     }

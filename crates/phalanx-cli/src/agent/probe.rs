@@ -24,7 +24,7 @@ use tokio::time::{Sleep, sleep};
 
 use super::metrics;
 use crate::exit::Failure;
-use crate::output::{json, json_text, visible};
+use crate::output::{escape, json, json_text};
 
 /// Maximum number of concurrent probe connections: enough for an orchestrator and a few users.
 const CONNECTIONS_MAX: usize = 16;
@@ -59,7 +59,8 @@ impl Probe {
             .route("/status", get(status))
             .merge(metrics::routes())
             .with_state(node);
-        let listener = Bounded { listener: self.0, room: Arc::new(Semaphore::new(CONNECTIONS_MAX)) };
+        let listener =
+            BoundedListener { listener: self.0, permits: Arc::new(Semaphore::new(CONNECTIONS_MAX)) };
         if let Ok(address) = listener.local_addr() {
             tracing::info!(%address, "serving probes over HTTP");
         }
@@ -72,7 +73,7 @@ impl Probe {
 async fn ready(State(node): State<Operated>) -> impl IntoResponse {
     let readiness = node.readiness();
     let code = if readiness.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    (code, visible::text(&readiness.explanation).into_owned() + "\n")
+    (code, escape::text(&readiness.explanation).into_owned() + "\n")
 }
 
 async fn status(State(node): State<Operated>) -> impl IntoResponse {
@@ -81,27 +82,27 @@ async fn status(State(node): State<Operated>) -> impl IntoResponse {
 }
 
 /// A TCP listener that limits the number of concurrent connections.
-struct Bounded {
+struct BoundedListener {
     listener: TcpListener,
-    room: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
 /// A TCP connection that times out after `CONNECTION_TIME_MAX`.
-struct Brief {
+struct TimedConnection {
     stream: TcpStream,
-    end: Pin<Box<Sleep>>,
-    _place: Option<OwnedSemaphorePermit>,
+    deadline: Pin<Box<Sleep>>,
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
-impl Listener for Bounded {
-    type Io = Brief;
+impl Listener for BoundedListener {
+    type Io = TimedConnection;
     type Addr = SocketAddr;
 
-    async fn accept(&mut self) -> (Brief, SocketAddr) {
+    async fn accept(&mut self) -> (TimedConnection, SocketAddr) {
         // The semaphore is never closed. Even without a permit, the connection would time out.
-        let place = self.room.clone().acquire_owned().await.ok();
+        let permit = self.permits.clone().acquire_owned().await.ok();
         let (stream, peer) = Listener::accept(&mut self.listener).await;
-        (Brief { stream, end: Box::pin(sleep(CONNECTION_TIME_MAX)), _place: place }, peer)
+        (TimedConnection { stream, deadline: Box::pin(sleep(CONNECTION_TIME_MAX)), _permit: permit }, peer)
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -109,16 +110,16 @@ impl Listener for Bounded {
     }
 }
 
-impl Brief {
+impl TimedConnection {
     fn check(&mut self, context: &mut Context<'_>) -> io::Result<()> {
-        match self.end.as_mut().poll(context) {
+        match self.deadline.as_mut().poll(context) {
             Poll::Ready(()) => Err(io::ErrorKind::TimedOut.into()),
             Poll::Pending => Ok(()),
         }
     }
 }
 
-impl AsyncRead for Brief {
+impl AsyncRead for TimedConnection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -129,7 +130,7 @@ impl AsyncRead for Brief {
     }
 }
 
-impl AsyncWrite for Brief {
+impl AsyncWrite for TimedConnection {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -156,10 +157,10 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn who_says_nothing_is_closed_and_makes_room() {
+    async fn idle_connection_times_out_and_frees_its_slot() {
         let Probe(listener) = Probe::bind("127.0.0.1:0".parse().unwrap()).await.unwrap();
         let address = listener.local_addr().unwrap();
-        let mut bounded = Bounded { listener, room: Arc::new(Semaphore::new(CONNECTIONS_MAX)) };
+        let mut bounded = BoundedListener { listener, permits: Arc::new(Semaphore::new(CONNECTIONS_MAX)) };
         let (mut clients, mut taken) = (Vec::new(), Vec::new());
         for _ in 0..CONNECTIONS_MAX {
             clients.push(TcpStream::connect(address).await.unwrap());
@@ -170,8 +171,8 @@ mod tests {
             timeout(Duration::from_secs(1), bounded.accept()).await.is_err(),
             "the connection limit is reached"
         );
-        let silent = taken[0].read_u8().await.unwrap_err();
-        assert_eq!(silent.kind(), io::ErrorKind::TimedOut);
+        let error = taken[0].read_u8().await.unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
         taken.clear();
         timeout(Duration::from_secs(1), bounded.accept()).await.expect("a connection slot is free again");
     }

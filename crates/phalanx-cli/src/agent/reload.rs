@@ -17,27 +17,27 @@ use tokio::time::sleep;
 
 use super::log::Filter;
 use super::mqtt::Certificates;
-use super::secrets::{Mark, mark};
+use super::secrets::{Fingerprint, fingerprint};
 use super::systemd;
 use crate::config::{Settings, Source};
 use crate::exit::Failure;
-use crate::ignored::is_ignored;
+use crate::ignored_signals::is_ignored;
 
 /// The device path of the process's controlling terminal.
 const TERMINAL: &str = "/dev/tty";
 
 /// Time allowed for the kernel to revoke the terminal after it has sent SIGHUP.
-const TERMINAL_PAUSE: Duration = Duration::from_millis(100);
+const TERMINAL_REVOKE_DELAY: Duration = Duration::from_millis(100);
 
 /// The agent's SIGHUP handler.
 pub(super) struct Reload {
     hangups: Signal,
     ends_with_terminal: bool,
-    parts: Parts,
+    reloadable: Reloadable,
 }
 
 /// The components of the agent that SIGHUP reloads.
-struct Parts {
+struct Reloadable {
     source: Source,
     filter: Filter,
     certificates: Certificates,
@@ -45,7 +45,7 @@ struct Parts {
     secrets: Arc<Notify>,
     /// The files that are read only at startup, each with its configuration key and its fingerprint at that
     /// time.
-    at_start: Vec<(&'static str, PathBuf, Option<Mark>)>,
+    startup_files: Vec<(&'static str, PathBuf, Option<Fingerprint>)>,
 }
 
 impl Reload {
@@ -64,9 +64,9 @@ impl Reload {
         let authorities = settings.mqtt.tls.as_ref().and_then(|tls| tls.client_authorities.as_ref());
         let files = [("mqtt-client-authorities", authorities)];
         let files = files.into_iter().filter_map(|(key, path)| Some((key, path?.clone())));
-        let at_start = files.map(|(key, path)| (key, path.clone(), mark(&path))).collect();
-        let parts = Parts { source, filter, certificates, secrets, at_start };
-        Ok(Self { hangups, ends_with_terminal, parts })
+        let startup_files = files.map(|(key, path)| (key, path.clone(), fingerprint(&path))).collect();
+        let reloadable = Reloadable { source, filter, certificates, secrets, startup_files };
+        Ok(Self { hangups, ends_with_terminal, reloadable })
     }
 
     /// Reloads the configuration on every SIGHUP. Returns if the terminal from which the agent was started
@@ -74,23 +74,23 @@ impl Reload {
     pub(super) async fn follow(mut self) {
         while self.hangups.recv().await.is_some() {
             if self.ends_with_terminal {
-                sleep(TERMINAL_PAUSE).await;
+                sleep(TERMINAL_REVOKE_DELAY).await;
                 if File::open(TERMINAL).is_err() {
                     return;
                 }
             }
             systemd::reloading();
-            self.parts.read_again();
-            systemd::runs();
+            self.reloadable.reload();
+            systemd::ready();
         }
         pending().await
     }
 }
 
-impl Parts {
-    fn read_again(&self) {
+impl Reloadable {
+    fn reload(&self) {
         self.secrets.notify_one();
-        let (settings, mut later) = match self.source.read_again() {
+        let (settings, mut needs_restart) = match self.source.reload() {
             Ok(read) => read,
             Err(failure) => {
                 return tracing::error!(
@@ -107,14 +107,14 @@ impl Parts {
             );
             false
         });
-        let is_new = |(_, path, former): &&(_, PathBuf, Option<Mark>)| mark(path) != *former;
-        later.extend(self.at_start.iter().filter(is_new).map(|(key, ..)| *key));
+        let is_new = |(_, path, former): &&(_, PathBuf, Option<Fingerprint>)| fingerprint(path) != *former;
+        needs_restart.extend(self.startup_files.iter().filter(is_new).map(|(key, ..)| *key));
         let and_certificate = if renewed { " and the MQTT certificate" } else { "" };
         tracing::info!("SIGHUP: reloaded the log filter{and_certificate}");
-        if !later.is_empty() {
+        if !needs_restart.is_empty() {
             tracing::warn!(
                 "these changed settings take effect only after the agent restarts: {}",
-                later.join(", ")
+                needs_restart.join(", ")
             );
         }
     }

@@ -14,17 +14,17 @@ use tokio::time::sleep;
 
 use super::node::Node;
 use crate::config::Settings;
-use crate::credential::{CredentialSource, Proof};
+use crate::credential::{CredentialSource, NodeCredential};
 use crate::exit::Failure;
 
 /// Interval between checks of whether the secret file has changed.
-const LOOK_PAUSE: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A file's modification time, size and inode, used to detect changes. The inode reveals a swapped symbolic
 /// link, which is how Kubernetes updates secrets.
-pub(super) type Mark = (Option<SystemTime>, u64, u64);
+pub(super) type Fingerprint = (Option<SystemTime>, u64, u64);
 
-pub(super) fn mark(path: &Path) -> Option<Mark> {
+pub(super) fn fingerprint(path: &Path) -> Option<Fingerprint> {
     let file = fs::metadata(path).ok()?;
     Some((file.modified().ok(), file.len(), file.ino()))
 }
@@ -33,59 +33,59 @@ pub(super) fn mark(path: &Path) -> Option<Mark> {
 pub(super) struct SecretFile {
     source: CredentialSource,
     /// The fingerprint of the file when it was last read.
-    read: Option<Mark>,
+    last_read: Option<Fingerprint>,
     /// The error of the last read, if it failed.
     failure: Option<String>,
-    again: Arc<Notify>,
+    reload: Arc<Notify>,
 }
 
 impl SecretFile {
     /// Reads the node's credential at startup. Also returns a warning about the file's permissions, if there
     /// is one.
-    pub(super) fn open(settings: &Settings) -> Result<(Self, Proof, Option<String>), Failure> {
+    pub(super) fn open(settings: &Settings) -> Result<(Self, NodeCredential, Option<String>), Failure> {
         let source = CredentialSource::of(settings);
-        let read = source.file().and_then(mark);
-        let (proof, warning) = source.read()?;
-        Ok((Self { source, read, failure: None, again: Arc::default() }, proof, warning))
+        let last_read = source.file().and_then(fingerprint);
+        let (credential, warning) = source.read()?;
+        Ok((Self { source, last_read, failure: None, reload: Arc::default() }, credential, warning))
     }
 
     /// Returns a handle that triggers an immediate reload of the file.
-    pub(super) fn again(&self) -> Arc<Notify> {
-        self.again.clone()
+    pub(super) fn reload_trigger(&self) -> Arc<Notify> {
+        self.reload.clone()
     }
 
     /// Loads the file whenever it changes. After a failure the node keeps its secrets, and the read is
     /// retried every second: a repair such as `chown` does not change the file's [`Fingerprint`].
     pub(super) async fn follow(mut self, node: &Node) -> Infallible {
         let Some(path) = self.source.file().map(Path::to_owned) else { return pending().await };
-        let mut seen = self.read;
+        let mut seen = self.last_read;
         loop {
             tokio::select! {
                 biased;
                 // An explicit reload logs its failure even if that is the same as before.
-                () = self.again.notified() => self.failure = None,
-                () = sleep(LOOK_PAUSE) => {
+                () = self.reload.notified() => self.failure = None,
+                () = sleep(POLL_INTERVAL) => {
                     // Wait until the file stops changing, because it may still be being written.
-                    let before = std::mem::replace(&mut seen, mark(&path));
-                    if seen != before || (seen == self.read && self.failure.is_none()) {
+                    let before = std::mem::replace(&mut seen, fingerprint(&path));
+                    if seen != before || (seen == self.last_read && self.failure.is_none()) {
                         continue;
                     }
                 }
             }
-            self.read = mark(&path);
-            seen = self.read;
-            self.take(node, &path);
+            self.last_read = fingerprint(&path);
+            seen = self.last_read;
+            self.load(node, &path);
         }
     }
 
-    fn take(&mut self, node: &Node, path: &Path) {
-        let taken = self.source.shared().and_then(|(credential, warning)| {
+    fn load(&mut self, node: &Node, path: &Path) {
+        let loaded = self.source.shared().and_then(|(credential, warning)| {
             let changed = node.change_secrets(&credential);
             changed.map_err(|error| Failure::usage(format!("{}: {error}", path.display())))?;
             Ok((credential.secrets(), warning))
         });
-        let former = std::mem::replace(&mut self.failure, taken.as_ref().err().map(Failure::to_string));
-        match taken {
+        let former = std::mem::replace(&mut self.failure, loaded.as_ref().err().map(Failure::to_string));
+        match loaded {
             Ok((secrets, warning)) => {
                 let file = path.display();
                 tracing::info!(%file, secrets, "reloaded the secret file");

@@ -12,19 +12,19 @@ use phalanx_operator::Operated;
 use sd_notify::NotifyState;
 use tokio::time::sleep;
 
-use crate::output::visible;
+use crate::output::escape;
 
 /// How often a stopping agent extends its stop timeout, and by how many microseconds.
 const EXTENSION_INTERVAL: Duration = Duration::from_secs(5);
 const EXTENSION_USEC: u32 = 30_000_000;
 
 /// Reports that the agent is ready, then reports each change of the node's status until the node stops.
-pub(super) async fn tell(node: Operated) {
+pub(super) async fn report_status(node: Operated) {
     let mut watch = node.watch_readiness();
-    runs();
+    ready();
     while let Some(readiness) = watch.next().await {
         // Escape newlines, because the service manager would read a second line as a command.
-        notify(&[NotifyState::Status(&visible::line(&readiness.explanation))]);
+        notify(&[NotifyState::Status(&escape::line(&readiness.explanation))]);
     }
 }
 
@@ -36,13 +36,13 @@ pub(super) fn reloading() {
 }
 
 /// Reports that the agent is running (`READY=1`).
-pub(super) fn runs() {
+pub(super) fn ready() {
     notify(&[NotifyState::Ready]);
 }
 
 /// Reports that the agent is shutting down, and why.
-pub(super) fn stopping(why: &str) {
-    notify(&[NotifyState::Stopping, NotifyState::Status(&visible::line(why))]);
+pub(super) fn stopping(reason: &str) {
+    notify(&[NotifyState::Stopping, NotifyState::Status(&escape::line(reason))]);
 }
 
 /// Keeps extending `TimeoutStopSec`, which a job's `stop-grace` may exceed. Each step of a shutdown has its own time limit, and an agent

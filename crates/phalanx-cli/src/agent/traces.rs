@@ -19,7 +19,7 @@ mod on {
     use crate::exit::Failure;
 
     /// Timeout for flushing the remaining spans when the agent exits.
-    const CLOSING_MAX: Duration = Duration::from_secs(2);
+    const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
     pub(in crate::agent) struct Traces(Option<Otlp>);
 
@@ -38,7 +38,7 @@ mod on {
         /// Flushes the remaining spans. Call this after the node has stopped.
         pub(in crate::agent) async fn close(self) {
             if let Some(spans) = self.0 {
-                spans.close(CLOSING_MAX).await;
+                spans.close(FLUSH_TIMEOUT).await;
             }
         }
     }
@@ -61,7 +61,7 @@ mod off {
     enum Never {}
 
     impl Tracer for Never {
-        fn begin(&self, _: &SpanInfo<'_>) -> Option<Box<dyn Span>> {
+        fn start(&self, _: &SpanInfo<'_>) -> Option<Box<dyn Span>> {
             match *self {}
         }
     }

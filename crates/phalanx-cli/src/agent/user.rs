@@ -55,7 +55,7 @@ fn look_up(known: &str, name: &str) -> Option<(u32, u32)> {
     let line = known
         .lines()
         .map(|line| line.split(':'))
-        .find_map(|mut parts| (parts.next() == Some(name)).then_some(parts));
+        .find_map(|mut fields| (fields.next() == Some(name)).then_some(fields));
     let mut numbers = line?.skip(1);
     Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
 }
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_user_has_the_groups_that_list_it() {
+    fn supplementary_groups_are_those_that_list_the_user() {
         let known = "robot:x:7:\narms:x:8:ada,robot\nlegs:x:9:robots\nbroken:x\nvideo:x:44:robot\n";
         assert_eq!(memberships(known, "robot"), [8, 44]);
         assert_eq!(groups("0:0").unwrap(), [0_u32; 0]);

@@ -44,39 +44,40 @@ impl Arguments {
         };
         let controls = Controls::connect(&self.target).await?;
         let who = self.who.as_deref();
-        let answers = controls.each(async |calls, node| calls.audit_of(node, since_unix_ms, who).await).await;
-        let (mut entries, mut missing) = (Vec::new(), Vec::new());
-        for (node, answer) in answers {
-            match answer {
-                Ok(told) => entries.extend(told.into_iter().map(|entry| (node.clone(), entry))),
+        let responses =
+            controls.query_each(async |calls, node| calls.audit_of(node, since_unix_ms, who).await).await;
+        let (mut entries, mut unreachable) = (Vec::new(), Vec::new());
+        for (node, response) in responses {
+            match response {
+                Ok(logged) => entries.extend(logged.into_iter().map(|entry| (node.clone(), entry))),
                 Err(refusal) if refusal.kind == FailureKind::NotUnderstood => {
-                    say!("phalanx: {node} runs version 0.1.5 or older, which has no audit log");
+                    errln!("phalanx: {node} runs version 0.1.5 or older, which has no audit log");
                 }
                 Err(refusal) if Denied::is_told_by(&refusal.message) => {
                     return Err(Failure::new(Exit::Denied, refusal));
                 }
                 Err(refusal) => {
-                    say!("phalanx: cannot read the audit log of {node}: {refusal}");
-                    missing.push(node.to_string());
+                    errln!("phalanx: cannot read the audit log of {node}: {refusal}");
+                    unreachable.push(node.to_string());
                 }
             }
         }
         entries.sort_by_key(|(_, entry)| entry.unix_ms);
         match self.format.output {
-            Format::Json => print_json(&entries.iter().map(form).collect())?,
+            Format::Json => print_json(&entries.iter().map(to_json).collect())?,
             Format::Table => print_table(&table(&entries))?,
         }
-        match missing.is_empty() {
+        match unreachable.is_empty() {
             true => Ok(()),
             false => Err(Failure::new(
                 Exit::Failed,
-                format!("the audit logs of these control nodes are missing: {}", missing.join(", ")),
+                format!("the audit logs of these control nodes are missing: {}", unreachable.join(", ")),
             )),
         }
     }
 }
 
-fn form((node, entry): &(NodeId, AuditEntry)) -> Value {
+fn to_json((node, entry): &(NodeId, AuditEntry)) -> Value {
     json!({
         "time": forms::time(entry.unix_ms),
         "node": node.as_str(),
@@ -91,8 +92,8 @@ fn form((node, entry): &(NodeId, AuditEntry)) -> Value {
 
 fn table(entries: &[(NodeId, AuditEntry)]) -> Table {
     let mut table = Table::new(&["TIME", "NODE", "OPERATOR", "SOURCE", "ACTION", "OBJECT", "RESULT"])
-        .keeps(&["OPERATOR", "ACTION", "RESULT"])
-        .reads(&["OBJECT"]);
+        .key_columns(&["OPERATOR", "ACTION", "RESULT"])
+        .reason_columns(&["OBJECT"]);
     for (node, entry) in entries {
         let object = match (&entry.object, entry.count) {
             (Some(object), _) => object.clone(),

@@ -35,8 +35,9 @@ impl Join {
         match self.format.output {
             Format::Json => print_json(&joined.iter().map(json::joined).collect())?,
             Format::Table => {
-                let mut table =
-                    Table::new(&["ADDRESS", "NODE", "ERROR"]).keeps(&["ADDRESS", "NODE"]).reads(&["ERROR"]);
+                let mut table = Table::new(&["ADDRESS", "NODE", "ERROR"])
+                    .key_columns(&["ADDRESS", "NODE"])
+                    .reason_columns(&["ERROR"]);
                 for joined in &joined {
                     let (node, error) = match &joined.outcome {
                         Ok(node) => (node.to_string(), String::new()),
@@ -67,7 +68,7 @@ impl Leave {
         let mut client = self.target.connect().await?;
         let node = client.status().await?.node.node;
         client.leave().await?;
-        say!("{node} is leaving");
+        errln!("{node} is leaving");
         timeout(LEAVE_TIMEOUT, client.closed()).await.map_err(|_| {
             Failure::failed("timed out waiting for the node to leave: see its log for the cause")
         })?;
@@ -112,14 +113,14 @@ impl Publish {
                 let mut payload = Vec::new();
                 // Read one byte past the limit, so that an oversized message is rejected instead of
                 // truncated.
-                let most = REQUEST_BYTES_MAX as u64 + 1;
-                std::io::stdin().lock().take(most).read_to_end(&mut payload)?;
+                let limit = REQUEST_BYTES_MAX as u64 + 1;
+                std::io::stdin().lock().take(limit).read_to_end(&mut payload)?;
                 Bytes::from(payload)
             }
             _ => Bytes::from(self.payload),
         };
-        let form = json!({"name": self.name, "payload_bytes": payload.len()});
+        let summary = json!({"name": self.name, "payload_bytes": payload.len()});
         self.target.connect().await?.publish(&self.name, payload).await?;
-        json::done(self.format.output, &form)
+        json::done(self.format.output, &summary)
     }
 }

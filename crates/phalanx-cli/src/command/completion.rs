@@ -4,7 +4,7 @@ use clap::{Args, CommandFactory};
 use clap_complete::{Shell, generate};
 
 use crate::exit::Failure;
-use crate::output::print_own;
+use crate::output::print_unescaped;
 
 /// Generate a shell completion script
 #[derive(Debug, Args)]
@@ -18,7 +18,7 @@ impl Arguments {
     pub(crate) fn run(&self) -> Result<(), Failure> {
         let mut text = Vec::new();
         generate(self.shell, &mut crate::arguments::Arguments::command(), "phalanx", &mut text);
-        print_own(&String::from_utf8_lossy(&text))
+        print_unescaped(&String::from_utf8_lossy(&text))
     }
 }
 
@@ -27,7 +27,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_shell_is_served() {
+    fn completions_are_generated_for_every_shell() {
         for shell in [Shell::Bash, Shell::Zsh, Shell::Fish, Shell::Elvish, Shell::PowerShell] {
             let mut text = Vec::new();
             generate(shell, &mut crate::arguments::Arguments::command(), "phalanx", &mut text);

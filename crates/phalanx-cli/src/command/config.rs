@@ -6,7 +6,7 @@ use clap::Subcommand;
 use serde_json::{Map, json};
 
 use crate::agent;
-use crate::config::{ConfigArguments, KEYS, Layers, likely_mistakes};
+use crate::config::{ConfigArguments, KEYS, Layers, misspelled_variables};
 use crate::credential::CredentialSource;
 use crate::exit::Failure;
 use crate::output::{Format, FormatArguments, Table, print_json, print_table};
@@ -35,15 +35,15 @@ impl Command {
 
 fn check(config: &ConfigArguments) -> Result<(), Failure> {
     let settings = config.settings()?;
-    let (proof, warning) = CredentialSource::of(&settings).read()?;
+    let (credential, warning) = CredentialSource::of(&settings).read()?;
     agent::check(&settings)?;
     let variables = env::vars_os().filter_map(|(name, _)| name.into_string().ok());
-    let drivers = settings.drivers.warnings(proof.has_secret());
-    let overruled = settings.overruled.iter().cloned();
-    for warning in overruled.chain(warning).chain(drivers).chain(likely_mistakes(variables)) {
-        say!("phalanx: {warning}");
+    let drivers = settings.drivers.warnings(credential.has_secret());
+    let overrides = settings.overrides.iter().cloned();
+    for warning in overrides.chain(warning).chain(drivers).chain(misspelled_variables(variables)) {
+        errln!("phalanx: {warning}");
     }
-    say!("the configuration for a {} node in cluster {} is valid", settings.role, settings.cluster);
+    errln!("the configuration for a {} node in cluster {} is valid", settings.role, settings.cluster);
     Ok(())
 }
 
@@ -53,7 +53,7 @@ fn show(layers: &Layers, format: Format) -> Result<(), Failure> {
             let mut all = Map::new();
             for key in KEYS {
                 let value = match layers.given(key.name) {
-                    Some(given) => json!({"values": given.values, "from": given.from.to_string()}),
+                    Some(given) => json!({"values": given.values, "from": given.origin.to_string()}),
                     None => json!({"values": [], "from": null}),
                 };
                 all.insert(key.name.to_owned(), value);
@@ -65,10 +65,10 @@ fn show(layers: &Layers, format: Format) -> Result<(), Failure> {
 }
 
 fn table(layers: &Layers) -> Table {
-    let mut table = Table::new(&["KEY", "VALUE", "SOURCE"]).keeps(&["KEY"]).reads(&["VALUE"]);
+    let mut table = Table::new(&["KEY", "VALUE", "SOURCE"]).key_columns(&["KEY"]).reason_columns(&["VALUE"]);
     for key in KEYS {
         let (value, from) = match layers.given(key.name) {
-            Some(given) => (given.values.join(" "), given.from.to_string()),
+            Some(given) => (given.values.join(" "), given.origin.to_string()),
             None => Default::default(),
         };
         table.row([key.name.to_owned(), value, from]);
@@ -83,9 +83,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_key_is_shown_with_where_it_comes_from() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("phalanx.toml");
+    fn every_key_is_shown_with_its_source() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("phalanx.toml");
         std::fs::write(&path, "cluster = \"media\"\nweight = 2\n").unwrap();
         let mut layers = Layers::defaults();
         layers.read_file(&path).unwrap();

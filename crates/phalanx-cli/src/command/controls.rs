@@ -15,15 +15,15 @@ pub(super) struct Controls {
 
 /// The responses of all control nodes to one query.
 #[derive(Debug)]
-pub(super) struct Answers<T> {
-    pub(super) told: Vec<(NodeId, T)>,
+pub(super) struct Responses<T> {
+    pub(super) received: Vec<(NodeId, T)>,
     /// The control nodes that did not respond.
-    pub(super) silent: Vec<NodeId>,
+    pub(super) unreachable: Vec<NodeId>,
 }
 
 impl Controls {
     pub(super) async fn connect(target: &Target) -> Result<Self, Failure> {
-        let (mut client, calls) = target.both().await?;
+        let (mut client, calls) = target.client_and_calls().await?;
         let status = client.status().await?;
         let mut nodes = match status.part {
             Part::Control(control) => control.members,
@@ -34,82 +34,82 @@ impl Controls {
     }
 
     /// Sends a query to every live control node concurrently, and returns each node's result.
-    pub(super) async fn each<T>(
+    pub(super) async fn query_each<T>(
         &self,
-        ask: impl AsyncFn(&Calls, &NodeId) -> Result<T, Refusal>,
+        query: impl AsyncFn(&Calls, &NodeId) -> Result<T, Refusal>,
     ) -> Vec<(NodeId, Result<T, Refusal>)> {
-        let ask = &ask;
-        join_all(self.nodes.iter().map(async |node| (node.clone(), ask(&self.calls, node).await))).await
+        let query = &query;
+        join_all(self.nodes.iter().map(async |node| (node.clone(), query(&self.calls, node).await))).await
     }
 
     /// Sends a query about topics to every live control node. Nodes that are too old to support topics are
     /// reported, and treated as having none.
-    pub(super) async fn ask<T>(
+    pub(super) async fn query<T>(
         &self,
-        ask: impl AsyncFn(&Calls, &NodeId) -> Result<T, Refusal>,
-    ) -> Result<Answers<T>, Failure> {
-        Answers::sort(self.each(ask).await)
+        query: impl AsyncFn(&Calls, &NodeId) -> Result<T, Refusal>,
+    ) -> Result<Responses<T>, Failure> {
+        Responses::collect(self.query_each(query).await)
     }
 }
 
-impl<T> Answers<T> {
-    fn sort(answers: Vec<(NodeId, Result<T, Refusal>)>) -> Result<Self, Failure> {
-        let (mut told, mut silent, mut older) = (Vec::new(), Vec::new(), Vec::new());
-        for (node, answer) in answers {
-            match answer {
-                Ok(answer) => told.push((node, answer)),
+impl<T> Responses<T> {
+    fn collect(results: Vec<(NodeId, Result<T, Refusal>)>) -> Result<Self, Failure> {
+        let (mut received, mut unreachable, mut older) = (Vec::new(), Vec::new(), Vec::new());
+        for (node, result) in results {
+            match result {
+                Ok(result) => received.push((node, result)),
                 Err(refusal) if refusal.kind == FailureKind::NotUnderstood => {
-                    older.push(without_topics(&node))
+                    older.push(topics_unsupported(&node))
                 }
                 Err(refusal) if Denied::is_told_by(&refusal.message) => {
                     return Err(Failure::new(Exit::Denied, refusal));
                 }
                 Err(refusal) => {
-                    say!("phalanx: {node} did not respond: {refusal}");
-                    silent.push(node);
+                    errln!("phalanx: {node} did not respond: {refusal}");
+                    unreachable.push(node);
                 }
             }
         }
-        if told.is_empty() && !older.is_empty() {
+        if received.is_empty() && !older.is_empty() {
             return Err(Failure::failed(older.join("\n")));
         }
-        for words in older {
-            say!("phalanx: {words}");
+        for message in older {
+            errln!("phalanx: {message}");
         }
-        Ok(Self { told, silent })
+        Ok(Self { received, unreachable })
     }
 
     /// Returns the names of the control nodes that did not respond.
-    pub(super) fn silent(&self) -> Vec<&str> {
-        self.silent.iter().map(NodeId::as_str).collect()
+    pub(super) fn unreachable(&self) -> Vec<&str> {
+        self.unreachable.iter().map(NodeId::as_str).collect()
     }
 
     /// Returns an error if a control node did not respond, because the output is then incomplete.
-    pub(super) fn end(&self) -> Result<(), Failure> {
-        if self.silent.is_empty() {
+    pub(super) fn check_complete(&self) -> Result<(), Failure> {
+        if self.unreachable.is_empty() {
             return Ok(());
         }
-        let silent = self.silent().join(", ");
+        let names = self.unreachable().join(", ");
         Err(Failure::new(
             Exit::Failed,
-            format!("the output is incomplete because these control nodes did not respond: {silent}"),
+            format!("the output is incomplete because these control nodes did not respond: {names}"),
         ))
     }
 }
 
-fn without_topics(node: &NodeId) -> String {
+fn topics_unsupported(node: &NodeId) -> String {
     format!("{node} runs a version that does not support topics: upgrade it")
 }
 
 /// Unwraps the connected node's response to a request about topics. If the node is too old to support topics,
 /// the error names it.
-pub(super) async fn answered<T>(target: &Target, answer: Result<T, AskError>) -> Result<T, Failure> {
-    match answer {
+pub(super) async fn topics_response<T>(target: &Target, response: Result<T, AskError>) -> Result<T, Failure> {
+    match response {
         Err(AskError::Failed(refusal)) if refusal.kind == FailureKind::NotUnderstood => {
             let node = target.connect().await?.status().await?.node.node;
-            Err(Failure::failed(without_topics(&node)))
+            Err(Failure::failed(topics_unsupported(&node)))
         }
-        answer => Ok(answer?),
+        response => Ok(response?),
     }
 }
 
@@ -118,19 +118,19 @@ mod tests {
     use super::*;
     use crate::output::samples::id;
 
-    fn answers(answers: [Result<u8, FailureKind>; 2]) -> Result<Answers<u8>, Failure> {
+    fn results(results: [Result<u8, FailureKind>; 2]) -> Result<Responses<u8>, Failure> {
         let nodes = [id("control-1"), id("control-2")];
-        let refused = |answer: Result<u8, FailureKind>| answer.map_err(|kind| Refusal::new(kind, "no"));
-        Answers::sort(nodes.into_iter().zip(answers.map(refused)).collect())
+        let refused = |result: Result<u8, FailureKind>| result.map_err(|kind| Refusal::new(kind, "no"));
+        Responses::collect(nodes.into_iter().zip(results.map(refused)).collect())
     }
 
     #[test]
-    fn what_is_missing_is_told_and_older_nodes_miss_nothing() {
-        let all = answers([Ok(1), Err(FailureKind::NotUnderstood)]).unwrap();
-        assert_eq!((all.told.len(), all.end().is_ok()), (1, true));
-        let some = answers([Ok(1), Err(FailureKind::Refused)]).unwrap();
-        assert!(some.end().unwrap_err().to_string().ends_with("did not respond: control-2"));
-        let none = answers([Err(FailureKind::NotUnderstood), Err(FailureKind::NotUnderstood)]).unwrap_err();
+    fn unreachable_nodes_are_an_error_but_older_nodes_are_not() {
+        let all = results([Ok(1), Err(FailureKind::NotUnderstood)]).unwrap();
+        assert_eq!((all.received.len(), all.check_complete().is_ok()), (1, true));
+        let some = results([Ok(1), Err(FailureKind::Refused)]).unwrap();
+        assert!(some.check_complete().unwrap_err().to_string().ends_with("did not respond: control-2"));
+        let none = results([Err(FailureKind::NotUnderstood), Err(FailureKind::NotUnderstood)]).unwrap_err();
         assert!(
             none.to_string()
                 .starts_with("control-1 runs a version that does not support topics: upgrade it\n"),

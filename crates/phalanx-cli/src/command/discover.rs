@@ -13,8 +13,8 @@ use phalanx_discovery::{
 use serde_json::{Value, json};
 
 use crate::exit::{Exit, Failure};
-use crate::output::{Format, FormatArguments, Table, print, print_json, room};
-use crate::target::Membership;
+use crate::output::{Format, FormatArguments, Table, print, print_json, terminal_width};
+use crate::target::ClusterAccess;
 
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
@@ -25,7 +25,7 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "IP:PORT")]
     dns: Option<SocketAddr>,
     #[command(flatten)]
-    membership: Membership,
+    membership: ClusterAccess,
     #[command(flatten)]
     format: FormatArguments,
 }
@@ -43,16 +43,16 @@ impl Arguments {
                 Err(error) => errors.push(error.to_string()),
             }
         }
-        let found = Found { attempts: journal.attempts(), candidates: found };
+        let found = Report { attempts: journal.attempts(), candidates: found };
         match self.format.output {
             Format::Json => print_json(&found.json())?,
-            Format::Table => print(&found.text(room()))?,
+            Format::Table => print(&found.text(terminal_width()))?,
         }
         if found.candidates.is_empty() {
-            return Err(Failure::new(Exit::NotFound, found.nothing(&errors)));
+            return Err(Failure::new(Exit::NotFound, found.failure_message(&errors)));
         }
         for error in &errors {
-            say!("phalanx: {error}");
+            errln!("phalanx: {error}");
         }
         Ok(())
     }
@@ -72,7 +72,7 @@ impl Arguments {
 }
 
 /// The queries that discovery made, and the addresses that it found.
-struct Found {
+struct Report {
     attempts: Vec<Attempt>,
     candidates: Candidates,
 }
@@ -81,7 +81,7 @@ fn transport(candidate: &Candidate) -> TransportKind {
     candidate.address.transport().unwrap_or(TransportKind::Quic)
 }
 
-impl Found {
+impl Report {
     fn json(&self) -> Value {
         let record = |attempt: &Attempt| {
             let (answers, error) = match &attempt.outcome {
@@ -104,16 +104,16 @@ impl Found {
     }
 
     /// Returns the error message that explains why discovery found no address.
-    fn nothing(&self, errors: &[String]) -> String {
+    fn failure_message(&self, errors: &[String]) -> String {
         let empty = self.attempts.iter().filter(|attempt| attempt.outcome.as_ref().is_ok_and(Vec::is_empty));
         let empty = empty.map(|attempt| format!("{} returned no results", attempt.name));
-        let why: Vec<String> = errors.iter().cloned().chain(empty).collect();
-        let colon = if why.is_empty() { "" } else { ": " };
-        format!("discovery found no address{colon}{}", why.join("; "))
+        let reasons: Vec<String> = errors.iter().cloned().chain(empty).collect();
+        let colon = if reasons.is_empty() { "" } else { ": " };
+        format!("discovery found no address{colon}{}", reasons.join("; "))
     }
 
-    fn text(&self, room: Option<usize>) -> String {
-        let mut records = Table::new(&["QUERY", "NAME", "ANSWER"]).reads(&["ANSWER", "NAME"]);
+    fn text(&self, width: Option<usize>) -> String {
+        let mut records = Table::new(&["QUERY", "NAME", "ANSWER"]).reason_columns(&["ANSWER", "NAME"]);
         for attempt in &self.attempts {
             let row = |answer: String| [attempt.kind.to_owned(), attempt.name.clone(), answer];
             match &attempt.outcome {
@@ -122,12 +122,12 @@ impl Found {
                 Err(error) => records.row(row(format!("failed: {error}"))),
             }
         }
-        let mut addresses = Table::new(&["ORDER", "TRANSPORT", "ADDRESS"]).keeps(&["ADDRESS"]);
+        let mut addresses = Table::new(&["ORDER", "TRANSPORT", "ADDRESS"]).key_columns(&["ADDRESS"]);
         for (number, candidate) in self.candidates.iter().enumerate() {
             let transport = transport(candidate).as_str().to_owned();
             addresses.row([(number + 1).to_string(), transport, candidate.socket.to_string()]);
         }
-        format!("{}\n{}", records.render_in(room, false), addresses.render_in(room, false))
+        format!("{}\n{}", records.render_in(width, false), addresses.render_in(width, false))
     }
 }
 
@@ -135,7 +135,7 @@ impl Found {
 mod tests {
     use super::*;
 
-    fn found() -> Found {
+    fn report() -> Report {
         let attempt = |kind, name: &str, outcome: Result<&[&str], &str>| Attempt {
             kind,
             name: name.to_owned(),
@@ -147,7 +147,7 @@ mod tests {
             address: text.parse().unwrap(),
             socket: socket.parse().unwrap(),
         };
-        Found {
+        Report {
             attempts: vec![
                 attempt("NAPTR", "media.example.", Err("no such name")),
                 attempt(
@@ -167,14 +167,14 @@ mod tests {
     }
 
     #[test]
-    fn the_json_form_is_stable() {
-        insta::assert_snapshot!(format!("{:#}", found().json()));
+    fn json_output_is_stable() {
+        insta::assert_snapshot!(format!("{:#}", report().json()));
     }
 
     #[test]
-    fn the_text_names_every_record_and_the_order_of_dialling() {
-        insta::assert_snapshot!(found().text(None));
-        let shown = [40, 60, 80, 120].map(|room| found().text(Some(room)));
+    fn text_lists_every_record_and_the_dial_order() {
+        insta::assert_snapshot!(report().text(None));
+        let shown = [40, 60, 80, 120].map(|width| report().text(Some(width)));
         insta::assert_snapshot!(shown.join("\n"));
     }
 }

@@ -58,7 +58,7 @@ mod tests {
     use crate::output::samples::control_status;
 
     #[test]
-    fn findings_are_shown_with_what_to_do() {
+    fn findings_are_shown_with_their_remedies() {
         let mut facts = Facts::default();
         let mut status = control_status();
         if let Part::Control(control) = &mut status.part {
@@ -66,8 +66,8 @@ mod tests {
         }
         facts.status = Some(status);
         let findings = examine(&facts);
-        let forms: Value = findings.iter().map(form).collect();
-        insta::assert_snapshot!(format!("{}\n{forms:#}", text(&findings, &facts)));
+        let views: Value = findings.iter().map(form).collect();
+        insta::assert_snapshot!(format!("{}\n{views:#}", text(&findings, &facts)));
         assert_eq!(text(&[], &Facts::default()), "No problems found: checked 0 nodes and 0 jobs.\n");
     }
 }

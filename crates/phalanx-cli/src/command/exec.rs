@@ -8,8 +8,8 @@ use phalanx::{NodeId, WorkerHandle};
 use phalanx_drivers::process::{Exit as ProgramExit, Program};
 use tokio::time::timeout;
 
-use super::program::{Attached, Surroundings, attach, end_like, feed, read, tell_end};
-use super::remote::{Interrupts, Writer, ended_by_user, given_up, of_this_program, pass_on};
+use super::program::{Attached, ProgramOptions, attach, forward_stdin, propagate_exit, read, write_exit};
+use super::remote::{Interrupts, Writer, abandon, forward_signals, interrupted, into_cli_failure};
 use super::terminal::Terminal;
 use crate::exit::Failure;
 use crate::output::FormatArguments;
@@ -40,7 +40,7 @@ pub(crate) struct Arguments {
     #[arg(short, long, conflicts_with = "no_stdin")]
     terminal: bool,
     #[command(flatten)]
-    surroundings: Surroundings,
+    options: ProgramOptions,
     #[command(flatten)]
     target: Target,
     #[command(flatten)]
@@ -49,32 +49,33 @@ pub(crate) struct Arguments {
 
 impl Arguments {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        end_like(self.execute().await.map_err(of_this_program)?)
+        propagate_exit(self.execute().await.map_err(into_cli_failure)?)
     }
 
     async fn execute(self) -> Result<ProgramExit, Failure> {
         let mut interrupts = Interrupts::listen()?;
         let worker = self.target.calls().await?.worker(&self.node);
-        let mut what = self.surroundings.run(self.command);
-        what.stdin_open = !self.no_stdin;
-        let mut terminal = if self.terminal { Some(Terminal::take(self.format.output)?) } else { None };
+        let mut request = self.options.into_run(self.command);
+        request.stdin_open = !self.no_stdin;
+        let mut terminal =
+            if self.terminal { Some(Terminal::enter_raw_mode(self.format.output)?) } else { None };
         if let Some(terminal) = &terminal {
-            what = terminal.give(what)?;
+            request = terminal.apply_to(request)?;
         }
         let mut attached = tokio::select! {
             biased;
-            _ = interrupts.next() => return Err(ended_by_user("interrupted; the program may have started")),
-            attached = attach(&worker, what) => attached?,
+            _ = interrupts.next() => return Err(interrupted("interrupted; the program may have started")),
+            attached = attach(&worker, request) => attached?,
         };
         let program = attached.program.clone();
         let mut writer = Writer::new(self.format.output, true);
-        let until_end = until_end(&worker, &mut attached, !self.no_stdin, &mut writer, &mut interrupts);
+        let until_end = until_exit(&worker, &mut attached, !self.no_stdin, &mut writer, &mut interrupts);
         let exit = tokio::select! {
             biased;
             exit = until_end => exit?,
             never = follow_size(terminal.as_mut(), &program) => match never {},
         };
-        tell_end(&mut writer, exit)?;
+        write_exit(&mut writer, exit)?;
         // The task holds its slot until the worker has the receipt for the output, which is lost if this
         // process exits too early. The exit status is already known, so errors are ignored here.
         tokio::select! {
@@ -99,7 +100,7 @@ async fn follow_size(terminal: Option<&mut Terminal>, program: &Program) -> Infa
 }
 
 /// Forwards input, output and signals until the program exits.
-async fn until_end(
+async fn until_exit(
     worker: &WorkerHandle,
     attached: &mut Attached,
     has_stdin: bool,
@@ -108,9 +109,9 @@ async fn until_end(
 ) -> Result<ProgramExit, Failure> {
     let program = &attached.program.clone();
     let name = shown(worker.id(), program.task().id());
-    let and_now = format!("the program may still be running: see `phalanx task describe {name}`");
+    let hint = format!("the program may still be running: see `phalanx task describe {name}`");
     let input = async {
-        if has_stdin && let Err(error) = feed(program, true).await {
+        if has_stdin && let Err(error) = forward_stdin(program, true).await {
             return Failure::from(error);
         }
         std::future::pending().await
@@ -119,9 +120,9 @@ async fn until_end(
         biased;
         exit = read(worker, attached, writer) => match exit {
             Ok(exit) => Ok(exit),
-            Err(failure) => Err(given_up(program, failure, &and_now).await),
+            Err(failure) => Err(abandon(program, failure, &hint).await),
         },
-        failure = pass_on(program, interrupts) => Err(failure),
-        failure = input => Err(Failure::failed(format!("the program did not receive all of its input: {failure}; {and_now}"))),
+        failure = forward_signals(program, interrupts) => Err(failure),
+        failure = input => Err(Failure::failed(format!("the program did not receive all of its input: {failure}; {hint}"))),
     }
 }

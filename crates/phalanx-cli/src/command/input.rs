@@ -14,8 +14,8 @@ const COUNTED_MAX: u64 = 1 << 30;
 /// # Errors
 /// Standard input that exceeds `bytes_max` is rejected rather than truncated. The inner error states its size
 /// and the limit.
-pub(super) fn bytes_of(word: String, bytes_max: u64) -> io::Result<Result<Bytes, String>> {
-    if word == "-" { read(&mut io::stdin().lock(), bytes_max) } else { Ok(Ok(word.into())) }
+pub(super) fn read_payload(argument: String, bytes_max: u64) -> io::Result<Result<Bytes, String>> {
+    if argument == "-" { read(&mut io::stdin().lock(), bytes_max) } else { Ok(Ok(argument.into())) }
 }
 
 fn read(source: &mut impl Read, bytes_max: u64) -> io::Result<Result<Bytes, String>> {
@@ -34,10 +34,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_does_not_fit_is_told_with_its_whole_size() {
-        let told = |bytes| read(&mut io::repeat(7).take(bytes), 768 << 10).unwrap().map(|read| read.len());
-        assert_eq!(told(768 << 10), Ok(768 << 10));
-        let refused = told(10 << 20).unwrap_err();
+    fn oversized_input_is_reported_with_its_full_size() {
+        let length = |bytes| read(&mut io::repeat(7).take(bytes), 768 << 10).unwrap().map(|read| read.len());
+        assert_eq!(length(768 << 10), Ok(768 << 10));
+        let refused = length(10 << 20).unwrap_err();
         assert_eq!(refused, "standard input is 10.0 MiB, but the limit is 768.0 KiB");
     }
 }

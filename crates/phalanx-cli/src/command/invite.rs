@@ -6,16 +6,16 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use phalanx::{Address, Login, NodeId, Passports, Right, Rights};
+use phalanx::{Address, Certificates, Login, NodeId, OperatorRole, Permissions};
 use phalanx_operator::Client;
 use phalanx_operator::forms::TimeSpan;
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
-use super::passport::{of_older, told};
+use super::certificate::{explain_unsupported, role_and_classes};
 use crate::exit::Failure;
 use crate::login::create;
-use crate::output::{FormatArguments, json as forms, print_own};
+use crate::output::{FormatArguments, json as forms, print_unescaped};
 use crate::target::Target;
 
 #[derive(Debug, Subcommand)]
@@ -41,12 +41,12 @@ pub(crate) struct Operator {
     name: NodeId,
     /// Role of the operator: read, run or admin
     #[arg(long, value_name = "ROLE")]
-    may: Right,
+    may: OperatorRole,
     /// Only allow running these job classes [default: all]
     #[arg(long, value_name = "CLASS", value_delimiter = ',')]
     classes: Vec<String>,
     #[command(flatten)]
-    paper: Paper,
+    options: InvitationOptions,
 }
 
 #[derive(Debug, Args)]
@@ -54,12 +54,12 @@ pub(crate) struct Worker {
     /// Name of the worker
     name: NodeId,
     #[command(flatten)]
-    paper: Paper,
+    options: InvitationOptions,
 }
 
 /// The options that operator and worker invitations share.
 #[derive(Debug, Args)]
-struct Paper {
+struct InvitationOptions {
     /// File to write the invitation to, or - for standard output
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
@@ -86,38 +86,39 @@ impl Invite {
 
 impl Operator {
     async fn run(self) -> Result<(), Failure> {
-        let Self { name, may, classes, paper } = self;
-        let rights = match &classes[..] {
-            [] => Rights::new(may),
-            classes => Rights::for_classes(may, classes).map_err(Failure::usage)?,
+        let Self { name, may, classes, options } = self;
+        let permissions = match &classes[..] {
+            [] => Permissions::new(may),
+            classes => Permissions::for_classes(may, classes).map_err(Failure::usage)?,
         };
-        let (mut client, life, sheet) = paper.begin().await?;
-        let invitation = client.invite(name.clone(), rights, life).await.map_err(of_older)?;
-        let use_it = format!("{name}, who runs `phalanx login FILE`");
-        let (may, classes) = told(invitation.passport().rights.as_ref());
+        let (mut client, lifetime, output_file) = options.prepare().await?;
+        let invitation =
+            client.invite(name.clone(), permissions, lifetime).await.map_err(explain_unsupported)?;
+        let recipient = format!("{name}, who runs `phalanx login FILE`");
+        let (may, classes) = role_and_classes(invitation.passport().rights.as_ref());
         let about = json!({"name": name.as_str(), "may": may, "classes": classes});
-        paper.end(sheet, invitation, &use_it, about)
+        options.finish(output_file, invitation, &recipient, about)
     }
 }
 
 impl Worker {
     async fn run(self) -> Result<(), Failure> {
-        let Self { name, paper } = self;
-        let (mut client, life, sheet) = paper.begin().await?;
-        let invitation = client.invite_worker(name.clone(), life).await.map_err(of_older)?;
-        let use_it = format!("the machine of {name}, whose agent reads it with --invitation-file");
-        paper.end(sheet, invitation, &use_it, json!({"name": name.as_str()}))
+        let Self { name, options } = self;
+        let (mut client, lifetime, output_file) = options.prepare().await?;
+        let invitation = client.invite_worker(name.clone(), lifetime).await.map_err(explain_unsupported)?;
+        let recipient = format!("the machine of {name}, whose agent reads it with --invitation-file");
+        options.finish(output_file, invitation, &recipient, json!({"name": name.as_str()}))
     }
 }
 
 /// A newly created invitation file, which is deleted on drop unless the invitation was written to it.
-struct Sheet {
+struct InvitationFile {
     file: File,
     path: PathBuf,
     is_written: bool,
 }
 
-impl Drop for Sheet {
+impl Drop for InvitationFile {
     fn drop(&mut self) {
         if !self.is_written {
             // Best effort: at worst, an empty file is left behind.
@@ -126,50 +127,53 @@ impl Drop for Sheet {
     }
 }
 
-impl Paper {
+impl InvitationOptions {
     /// Validates the options, creates the output file, and connects to the cluster.
-    async fn begin(&self) -> Result<(Client, Duration, Option<Sheet>), Failure> {
-        let life = Duration::from(self.within);
-        if life.is_zero() || life > Passports::INVITATION_LIFE_MAX {
+    async fn prepare(&self) -> Result<(Client, Duration, Option<InvitationFile>), Failure> {
+        let lifetime = Duration::from(self.within);
+        if lifetime.is_zero() || lifetime > Certificates::INVITATION_LIFE_MAX {
             return Err(Failure::usage(format!("--within {}: must be between 1s and 24h", self.within)));
         }
-        let sheet = match self.out == Path::new("-") {
+        let output_file = match self.out == Path::new("-") {
             true => None,
             false => {
-                let taken = |error| {
+                let create_error = |error| {
                     Failure::usage(format!(
                         "cannot create {}: {error}; specify a file that does not exist yet",
                         self.out.display()
                     ))
                 };
-                Some(Sheet {
-                    file: create(&self.out).map_err(taken)?,
+                Some(InvitationFile {
+                    file: create(&self.out).map_err(create_error)?,
                     path: self.out.clone(),
                     is_written: false,
                 })
             }
         };
-        Ok((self.target.connect().await?, life, sheet))
+        Ok((self.target.connect().await?, lifetime, output_file))
     }
 
     /// Writes the invitation, and tells the user who to give it to.
-    fn end(
+    fn finish(
         self,
-        sheet: Option<Sheet>,
+        output_file: Option<InvitationFile>,
         invitation: Login,
-        for_whom: &str,
-        mut about: Value,
+        recipient: &str,
+        mut summary: Value,
     ) -> Result<(), Failure> {
         let until = forms::time(invitation.passport().until_unix_ms);
         let invitation = if self.reach.is_empty() { invitation } else { invitation.reached_at(self.reach) };
         let text = Zeroizing::new(invitation.expose() + "\n");
-        let Some(mut sheet) = sheet else { return print_own(&text) };
-        let path = sheet.path.display().to_string();
-        sheet.file.write_all(text.as_bytes()).map_err(|error| Failure::failed(format!("{path}: {error}")))?;
-        sheet.is_written = true;
-        say!("wrote a single-use invitation to {path}, valid for {}; give it to {for_whom}", self.within);
-        about["until"] = until.into();
-        about["file"] = path.into();
-        forms::done(self.format.output, &about)
+        let Some(mut output_file) = output_file else { return print_unescaped(&text) };
+        let path = output_file.path.display().to_string();
+        output_file
+            .file
+            .write_all(text.as_bytes())
+            .map_err(|error| Failure::failed(format!("{path}: {error}")))?;
+        output_file.is_written = true;
+        errln!("wrote a single-use invitation to {path}, valid for {}; give it to {recipient}", self.within);
+        summary["until"] = until.into();
+        summary["file"] = path.into();
+        forms::done(self.format.output, &summary)
     }
 }

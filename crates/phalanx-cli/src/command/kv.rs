@@ -6,7 +6,7 @@ use phalanx::NodeId;
 use phalanx_drivers::kv::{Condition, KvClient, Listed, VALUE_BYTES_CEILING, Version};
 use serde_json::{Value, json};
 
-use crate::command::input::bytes_of;
+use crate::command::input::read_payload;
 use crate::exit::{Exit, Failure};
 use crate::output::{
     Format, FormatArguments, RawArguments, Table, json as forms, print_json, print_table, print_value,
@@ -115,15 +115,15 @@ impl ConditionArguments {
 }
 
 /// Formats a version in full, so that it can be parsed again. Its `Display` format is abbreviated.
-fn shown(version: Version) -> String {
+fn format_version(version: Version) -> String {
     format!("{:016x}.{}", version.life, version.number)
 }
 
 fn version(text: &str) -> Result<Version, &'static str> {
-    let wrong = "invalid version: copy it from `phalanx kv get -o json`";
-    let (life, number) = text.split_once('.').ok_or(wrong)?;
-    let life = u64::from_str_radix(life, 16).map_err(|_| wrong)?;
-    Ok(Version { life, number: number.parse().map_err(|_| wrong)? })
+    let invalid = "invalid version: copy it from `phalanx kv get -o json`";
+    let (life, number) = text.split_once('.').ok_or(invalid)?;
+    let life = u64::from_str_radix(life, 16).map_err(|_| invalid)?;
+    Ok(Version { life, number: number.parse().map_err(|_| invalid)? })
 }
 
 impl Arguments {
@@ -141,7 +141,7 @@ async fn client(target: &Target, node: &NodeId) -> Result<KvClient, Failure> {
     Ok(KvClient::new(target.calls().await?.worker(node)))
 }
 
-fn absent(node: &NodeId, key: &str) -> Failure {
+fn key_not_found(node: &NodeId, key: &str) -> Failure {
     Failure::new(
         Exit::NotFound,
         format!("{node} has no key {key:?}: run `phalanx kv ls {node}` to list its keys"),
@@ -156,12 +156,12 @@ fn value(bytes: &Bytes) -> Value {
 impl Get {
     async fn run(self) -> Result<(), Failure> {
         let found = client(&self.target, &self.node).await?.get(&self.key).await?;
-        let found = found.ok_or_else(|| absent(&self.node, &self.key))?;
+        let found = found.ok_or_else(|| key_not_found(&self.node, &self.key))?;
         match self.format.output {
             Format::Json => {
-                let mut form = value(&found.value);
-                forms::add(&mut form, json!({"key": self.key, "version": shown(found.version)}));
-                print_json(&form)
+                let mut view = value(&found.value);
+                forms::add(&mut view, json!({"key": self.key, "version": format_version(found.version)}));
+                print_json(&view)
             }
             Format::Table => print_value(&found.value, self.raw),
         }
@@ -170,12 +170,13 @@ impl Get {
 
 impl Put {
     async fn run(self) -> Result<(), Failure> {
-        let value = bytes_of(self.value, VALUE_BYTES_CEILING as u64)?
-            .map_err(|words| Failure::failed(format!("{words} for a value: send it as a file instead")))?;
+        let value = read_payload(self.value, VALUE_BYTES_CEILING as u64)?.map_err(|message| {
+            Failure::failed(format!("{message} for a value: send it as a file instead"))
+        })?;
         let client = client(&self.target, &self.node).await?;
         let version = client.put_if(&self.key, value, self.condition.condition()).await?;
         match self.format.output {
-            Format::Json => print_json(&json!({"key": self.key, "version": shown(version)})),
+            Format::Json => print_json(&json!({"key": self.key, "version": format_version(version)})),
             Format::Table => Ok(()),
         }
     }
@@ -185,7 +186,7 @@ impl Remove {
     async fn run(self) -> Result<(), Failure> {
         let condition = self.if_version.map_or(Condition::Always, Condition::Is);
         if !client(&self.target, &self.node).await?.delete(&self.key, condition).await? {
-            return Err(absent(&self.node, &self.key));
+            return Err(key_not_found(&self.node, &self.key));
         }
         match self.format.output {
             Format::Json => print_json(&json!({"key": self.key, "removed": true})),
@@ -200,9 +201,9 @@ impl List {
         let mut keys: Vec<Listed> = Vec::new();
         loop {
             let page = client.list(&self.prefix, keys.last().map(|last| last.key.as_str())).await?;
-            let goes_on = page.more && !page.keys.is_empty();
+            let has_more = page.more && !page.keys.is_empty();
             keys.extend(page.keys);
-            if !goes_on {
+            if !has_more {
                 break;
             }
         }
@@ -214,13 +215,13 @@ impl List {
 }
 
 fn listed(listed: &Listed) -> Value {
-    json!({"key": listed.key, "version": shown(listed.version), "value_bytes": listed.value_bytes})
+    json!({"key": listed.key, "version": format_version(listed.version), "value_bytes": listed.value_bytes})
 }
 
 fn table(keys: &[Listed]) -> Table {
-    let mut table = Table::new(&["KEY", "VERSION", "SIZE"]).keeps(&["KEY", "VERSION"]);
+    let mut table = Table::new(&["KEY", "VERSION", "SIZE"]).key_columns(&["KEY", "VERSION"]);
     for listed in keys {
-        table.row([listed.key.clone(), shown(listed.version), Size(listed.value_bytes).to_string()]);
+        table.row([listed.key.clone(), format_version(listed.version), Size(listed.value_bytes).to_string()]);
     }
     table
 }
@@ -232,8 +233,8 @@ mod tests {
     const VERSION: Version = Version { life: 0xfeed_0000_0000_0001, number: 12 };
 
     #[test]
-    fn a_version_comes_back_as_it_was_printed() {
-        assert_eq!(version(&shown(VERSION)), Ok(VERSION));
+    fn printed_version_parses_back() {
+        assert_eq!(version(&format_version(VERSION)), Ok(VERSION));
         for wrong in ["", "12", "x.1", "1.x", "1.2.3"] {
             assert!(version(wrong).is_err(), "{wrong}");
         }

@@ -1,8 +1,8 @@
 //! The CLI's commands, with one module per noun.
 
 pub(crate) mod audit;
+pub(crate) mod certificate;
 pub(crate) mod change;
-mod choosing;
 #[cfg(feature = "wasm")]
 pub(crate) mod class;
 pub(crate) mod completion;
@@ -26,7 +26,7 @@ pub(crate) mod job;
 pub(crate) mod kv;
 pub(crate) mod mqtt;
 pub(crate) mod node;
-pub(crate) mod passport;
+mod placement;
 #[cfg(feature = "process")]
 mod program;
 mod progress;

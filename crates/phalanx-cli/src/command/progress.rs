@@ -8,7 +8,7 @@ use std::time::Duration;
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use tokio::time::Instant;
 
-use crate::output::{Format, visible};
+use crate::output::{Format, escape};
 use crate::size::Size;
 
 /// Interval between progress lines when standard error is not a terminal.
@@ -27,9 +27,9 @@ enum Kind {
 
 /// The progress indicator of one transfer.
 #[derive(Clone)]
-pub(crate) struct Bar(Arc<Shown>);
+pub(crate) struct Bar(Arc<Indicator>);
 
-enum Shown {
+enum Indicator {
     Bar(ProgressBar),
     Lines { name: String, last: Mutex<Option<Instant>> },
     Nothing,
@@ -56,38 +56,38 @@ impl Bars {
                 if let Ok(style) = ProgressStyle::with_template(template) {
                     bar.set_style(style);
                 }
-                bar.set_prefix(visible::line(name).into_owned());
-                Shown::Bar(bar)
+                bar.set_prefix(escape::line(name).into_owned());
+                Indicator::Bar(bar)
             }
-            Kind::Lines => Shown::Lines { name: name.to_owned(), last: Mutex::new(None) },
-            Kind::Nothing => Shown::Nothing,
+            Kind::Lines => Indicator::Lines { name: name.to_owned(), last: Mutex::new(None) },
+            Kind::Nothing => Indicator::Nothing,
         }))
     }
 }
 
 impl Bar {
     /// Reports that `bytes` of `bytes_total` have been transferred.
-    pub(crate) fn tell(&self, bytes: u64, bytes_total: u64) {
+    pub(crate) fn update(&self, bytes: u64, bytes_total: u64) {
         match &*self.0 {
-            Shown::Bar(bar) => {
+            Indicator::Bar(bar) => {
                 bar.set_length(bytes_total);
                 bar.set_position(bytes);
             }
-            Shown::Lines { name, last } => {
+            Indicator::Lines { name, last } => {
                 let mut last = last.lock().unwrap_or_else(PoisonError::into_inner);
                 let now = Instant::now();
                 if last.is_none_or(|last| now - last >= LINE_INTERVAL) {
                     *last = Some(now);
-                    say!("{}", line(name, bytes, bytes_total));
+                    errln!("{}", line(name, bytes, bytes_total));
                 }
             }
-            Shown::Nothing => {}
+            Indicator::Nothing => {}
         }
     }
 
     /// Removes the bar when the transfer has ended.
     pub(crate) fn finish(&self) {
-        if let Shown::Bar(bar) = &*self.0 {
+        if let Indicator::Bar(bar) = &*self.0 {
             bar.finish_and_clear();
         }
     }
@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_say_how_far_it_is() {
+    fn progress_line_shows_sizes_and_percentage() {
         assert_eq!(line("worker-1", 32 << 20, 64 << 20), "worker-1: 32.0 MiB of 64.0 MiB, 50 %");
         assert_eq!(line("worker-1", 0, 0), "worker-1: 0 B of 0 B, 0 %");
     }

@@ -8,12 +8,12 @@ use phalanx_operator::{ControlStatus, NodeNotice, Part, Status};
 use tokio::time::{sleep, timeout};
 
 use crate::exit::{Exit, Failure};
-use crate::output::{Format, FormatArguments, Table, json, print, print_json, room, visible};
+use crate::output::{Format, FormatArguments, Table, escape, json, print, print_json, terminal_width};
 use crate::target::Target;
 
 /// Interval between polls of a node that is not ready yet: short enough to feel instant, long enough not to
 /// load the node.
-const WAIT_PAUSE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
@@ -32,13 +32,13 @@ pub(crate) struct Arguments {
 impl Arguments {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         let last = match self.wait {
-            None => self.ask().await,
-            Some(patience) => self.wait_for(patience).await,
+            None => self.query().await,
+            Some(limit) => self.wait_for(limit).await,
         };
         let (status, notices) = last?;
         match self.format.output {
             Format::Json => print_json(&json::status(&status, &notices))?,
-            Format::Table => print(&text(&status, room()))?,
+            Format::Table => print(&text(&status, terminal_width()))?,
         }
         if (self.ready || self.wait.is_some()) && !status.ready {
             return Err(Failure::new(
@@ -49,32 +49,32 @@ impl Arguments {
         Ok(())
     }
 
-    async fn ask(&self) -> Result<(Status, Vec<NodeNotice>), Failure> {
+    async fn query(&self) -> Result<(Status, Vec<NodeNotice>), Failure> {
         let mut client = self.target.connect().await?;
         let status = client.status().await?;
         Ok((status, client.notices().await?))
     }
 
     /// Polls until the node is ready. If `limit` expires first, returns the last result.
-    async fn wait_for(&self, patience: TimeSpan) -> Result<(Status, Vec<NodeNotice>), Failure> {
-        let mut last = Err(Failure::new(Exit::Unreachable, format!("no node responded within {patience}")));
-        let asking = async {
+    async fn wait_for(&self, limit: TimeSpan) -> Result<(Status, Vec<NodeNotice>), Failure> {
+        let mut last = Err(Failure::new(Exit::Unreachable, format!("no node responded within {limit}")));
+        let polling = async {
             loop {
-                last = self.ask().await;
+                last = self.query().await;
                 match &last {
                     Ok((status, _)) if status.ready => return,
                     Err(failure) if !failure.is_unreachable() => return,
-                    _ => sleep(WAIT_PAUSE).await,
+                    _ => sleep(POLL_INTERVAL).await,
                 }
             }
         };
         // The last result is returned whether or not the timeout expired.
-        let _ = timeout(patience.into(), asking).await;
+        let _ = timeout(limit.into(), polling).await;
         last
     }
 }
 
-fn text(status: &Status, room: Option<usize>) -> String {
+fn text(status: &Status, width: Option<usize>) -> String {
     let state = if status.ready { "ready" } else { "not ready" };
     let role = match status.part {
         Part::Control(_) => "control",
@@ -96,16 +96,16 @@ fn text(status: &Status, room: Option<usize>) -> String {
         Part::Control(control) => {
             lines.push(format!("id       {}", control.cluster_id));
             lines.push(format!("workers  {} hosted here", control.hosted));
-            tables(control, room)
+            tables(control, width)
         }
     };
-    let lines = visible::lines(lines);
+    let lines = escape::lines(lines);
     lines + &tables
 }
 
-fn tables(control: &ControlStatus, room: Option<usize>) -> String {
+fn tables(control: &ControlStatus, width: Option<usize>) -> String {
     let mut members = Table::new(&["CONTROL NODE", "STATE", "LIVENESS", "WEIGHT", "ZONE", "ADDRESSES"])
-        .keeps(&["CONTROL NODE", "LIVENESS", "STATE"]);
+        .key_columns(&["CONTROL NODE", "LIVENESS", "STATE"]);
     for member in &control.members {
         let addresses: Vec<String> = member.addresses.iter().map(ToString::to_string).collect();
         members.row([
@@ -117,22 +117,24 @@ fn tables(control: &ControlStatus, room: Option<usize>) -> String {
             addresses.join(" "),
         ]);
     }
-    let mut text = format!("\n{}", members.render_in(room, false));
-    let mut discovery = Table::new(&["DISCOVERY", "FOUND", "ERROR"]).keeps(&["DISCOVERY"]).reads(&["ERROR"]);
+    let mut text = format!("\n{}", members.render_in(width, false));
+    let mut discovery =
+        Table::new(&["DISCOVERY", "FOUND", "ERROR"]).key_columns(&["DISCOVERY"]).reason_columns(&["ERROR"]);
     for strategy in &control.discovery {
         let error = strategy.error.clone().unwrap_or_default();
         discovery.row([strategy.name.clone(), strategy.found.to_string(), error]);
     }
     if !control.discovery.is_empty() {
-        text.push_str(&format!("\n{}", discovery.render_in(room, false)));
+        text.push_str(&format!("\n{}", discovery.render_in(width, false)));
     }
-    let mut sockets = Table::new(&["SOCKET", "NODE", "ERROR"]).keeps(&["SOCKET", "NODE"]).reads(&["ERROR"]);
+    let mut sockets =
+        Table::new(&["SOCKET", "NODE", "ERROR"]).key_columns(&["SOCKET", "NODE"]).reason_columns(&["ERROR"]);
     for socket in &control.sockets {
         let node = socket.node.as_ref().map(ToString::to_string).unwrap_or_default();
         sockets.row([socket.socket.to_string(), node, socket.error.clone().unwrap_or_default()]);
     }
     if !control.sockets.is_empty() {
-        text.push_str(&format!("\n{}", sockets.render_in(room, false)));
+        text.push_str(&format!("\n{}", sockets.render_in(width, false)));
     }
     text
 }
@@ -145,7 +147,7 @@ mod tests {
     #[test]
     fn a_control_node_is_shown() {
         insta::assert_snapshot!(text(&samples::control_status(), None));
-        let shown = [40, 60, 80, 120].map(|room| text(&samples::control_status(), Some(room)));
+        let shown = [40, 60, 80, 120].map(|width| text(&samples::control_status(), Some(width)));
         insta::assert_snapshot!(shown.join("\n"));
     }
 
@@ -155,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn the_json_forms_are_stable() {
+    fn json_output_is_stable() {
         let all =
             [samples::control_status(), samples::worker_status()].map(|status| json::status(&status, &[]));
         insta::assert_snapshot!(format!("{:#}", serde_json::Value::from(all.to_vec())));

@@ -11,18 +11,18 @@ use crate::exit::Failure;
 use crate::output::Format;
 
 /// The environment variable that tells the remote program the terminal's type.
-const KIND: &str = "TERM";
+const TERM_VARIABLE: &str = "TERM";
 
 /// The local terminal in raw mode. Dropping it restores the previous mode.
 pub(super) struct Terminal {
-    before: Termios,
-    changes: Signal,
+    saved_mode: Termios,
+    resizes: Signal,
 }
 
 impl Terminal {
     /// Puts the terminal in raw mode. Both standard input and standard output must be terminals: with piped
     /// output, the CLI may exit abruptly when the pipe closes, which would leave the terminal in raw mode.
-    pub(super) fn take(format: Format) -> Result<Self, Failure> {
+    pub(super) fn enter_raw_mode(format: Format) -> Result<Self, Failure> {
         if format == Format::Json {
             return Err(Failure::usage("-t cannot be combined with -o json"));
         }
@@ -32,19 +32,19 @@ impl Terminal {
             ));
         }
         // Subscribe first, so that no resize is missed.
-        let changes = signal(SignalKind::window_change()).map_err(Failure::failed)?;
-        let before = tcgetattr(io::stdin()).map_err(io::Error::from)?;
-        let mut raw = before.clone();
+        let resizes = signal(SignalKind::window_change()).map_err(Failure::failed)?;
+        let saved_mode = tcgetattr(io::stdin()).map_err(io::Error::from)?;
+        let mut raw = saved_mode.clone();
         raw.make_raw();
         tcsetattr(io::stdin(), OptionalActions::Now, &raw).map_err(io::Error::from)?;
-        Ok(Self { before, changes })
+        Ok(Self { saved_mode, resizes })
     }
 
     /// Returns `run` with a pseudo-terminal of the same type and size as the local terminal.
-    pub(super) fn give(&self, run: Run) -> Result<Run, Failure> {
+    pub(super) fn apply_to(&self, run: Run) -> Result<Run, Failure> {
         let mut run = run;
-        if let Ok(kind) = std::env::var(KIND) {
-            run.environment.entry(KIND.to_owned()).or_insert(kind);
+        if let Ok(kind) = std::env::var(TERM_VARIABLE) {
+            run.environment.entry(TERM_VARIABLE.to_owned()).or_insert(kind);
         }
         run.terminal = Some(size()?);
         Ok(run)
@@ -53,7 +53,7 @@ impl Terminal {
     /// Waits until the terminal is resized, and returns its new size. Cancellation safe.
     pub(super) async fn resized(&mut self) -> TerminalSize {
         loop {
-            self.changes.recv().await;
+            self.resizes.recv().await;
             if let Ok(size) = size() {
                 return size;
             }
@@ -69,6 +69,6 @@ fn size() -> io::Result<TerminalSize> {
 impl Drop for Terminal {
     fn drop(&mut self) {
         // A terminal that has been closed does not need to be restored.
-        let _ = tcsetattr(io::stdin(), OptionalActions::Now, &self.before);
+        let _ = tcsetattr(io::stdin(), OptionalActions::Now, &self.saved_mode);
     }
 }

@@ -1,13 +1,13 @@
 //! `phalanx token create`: creates a token for the HTTP API.
 
 use clap::{Args, Subcommand};
-use phalanx::{NodeId, Right, Rights};
+use phalanx::{NodeId, OperatorRole, Permissions};
 use phalanx_operator::forms::TimeSpan;
 use phalanx_operator::{AskError, FailureKind};
 use serde_json::json;
 
 use crate::exit::Failure;
-use crate::output::{Format, FormatArguments, json as forms, print_json, print_own};
+use crate::output::{Format, FormatArguments, json as forms, print_json, print_unescaped};
 use crate::target::Target;
 
 #[derive(Debug, Subcommand)]
@@ -27,7 +27,7 @@ pub(crate) struct Create {
     name: Option<NodeId>,
     /// Role of the token: read, run or admin [default: your own permissions]
     #[arg(long, value_name = "ROLE")]
-    may: Option<Right>,
+    may: Option<OperatorRole>,
     /// Only allow running these job classes [default: all]
     #[arg(long, value_name = "CLASS", value_delimiter = ',', requires = "may")]
     classes: Vec<String>,
@@ -49,7 +49,7 @@ impl Command {
 }
 
 /// Converts a request's error, with a clearer message if the node is too old to support tokens.
-fn of_older(error: AskError) -> Failure {
+fn explain_unsupported(error: AskError) -> Failure {
     match error {
         AskError::Failed(refusal) if refusal.kind == FailureKind::NotUnderstood => Failure::failed(
             "this control node runs an older version that does not support tokens: connect to an \
@@ -61,23 +61,23 @@ fn of_older(error: AskError) -> Failure {
 
 impl Create {
     async fn run(self) -> Result<(), Failure> {
-        let rights = match (self.may, &self.classes[..]) {
+        let permissions = match (self.may, &self.classes[..]) {
             (None, _) => None,
-            (Some(may), []) => Some(Rights::new(may)),
-            (Some(may), classes) => Some(Rights::for_classes(may, classes).map_err(Failure::usage)?),
+            (Some(may), []) => Some(Permissions::new(may)),
+            (Some(may), classes) => Some(Permissions::for_classes(may, classes).map_err(Failure::usage)?),
         };
         let mut client = self.target.connect().await?;
-        let made = match (self.name, rights) {
-            (None, rights) => client.make_token(rights, *self.within).await,
-            (Some(name), Some(rights)) => client.make_token_of(name, rights, *self.within).await,
+        let created = match (self.name, permissions) {
+            (None, permissions) => client.make_token(permissions, *self.within).await,
+            (Some(name), Some(permissions)) => client.make_token_of(name, permissions, *self.within).await,
             (Some(name), None) => {
                 return Err(Failure::usage(format!(
                     "a token for {name} needs a role: specify --role read, run or admin"
                 )));
             }
         };
-        let (text, token) = made.map_err(of_older)?;
-        let form = json!({
+        let (text, token) = created.map_err(explain_unsupported)?;
+        let view = json!({
             "token": text,
             "name": token.name.as_str(),
             "may": token.rights.right().as_str(),
@@ -85,8 +85,8 @@ impl Create {
             "until": forms::time(token.until_unix_ms),
         });
         match self.format.output {
-            Format::Json => print_json(&form),
-            Format::Table => print_own(&format!("{text}\n")),
+            Format::Json => print_json(&view),
+            Format::Table => print_unescaped(&format!("{text}\n")),
         }
     }
 }

@@ -11,7 +11,7 @@ use phalanx_operator::{MissingNode, Node, Nodes};
 use serde_json::{Value, json};
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::node::{earlier, tasks_then};
+use super::node::{last_task_count, warn_outdated};
 use crate::exit::Failure;
 use crate::output::{Format, FormatArguments, Table, json as forms, print_json_while_read, print_page};
 use crate::target::Target;
@@ -22,7 +22,7 @@ use crate::target::Target;
 )]
 pub(crate) struct Arguments {
     /// Time between refreshes, from 100ms to 30s
-    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = pace)]
+    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = refresh_interval)]
     interval: Duration,
     /// Exit after N refreshes
     #[arg(short = 'n', long, value_name = "N")]
@@ -35,37 +35,37 @@ pub(crate) struct Arguments {
 
 /// Parses the refresh interval. It has an upper bound because a node disconnects a client that is idle for a
 /// minute.
-fn pace(text: &str) -> Result<Duration, String> {
-    let pace: Duration = text.parse::<TimeSpan>().map_err(|error| error.to_string())?.into();
+fn refresh_interval(text: &str) -> Result<Duration, String> {
+    let refresh_interval: Duration = text.parse::<TimeSpan>().map_err(|error| error.to_string())?.into();
     let range = Duration::from_millis(100)..=Duration::from_secs(30);
-    if range.contains(&pace) { Ok(pace) } else { Err("use 100ms to 30s".to_owned()) }
+    if range.contains(&refresh_interval) { Ok(refresh_interval) } else { Err("use 100ms to 30s".to_owned()) }
 }
 
 impl Arguments {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         let is_live = stdout().is_terminal() && self.format.output == Format::Table;
-        let mut left = self.limit.unwrap_or(if is_live { u64::MAX } else { 1 });
+        let mut remaining = self.limit.unwrap_or(if is_live { u64::MAX } else { 1 });
         let mut client = self.target.connect().await?;
-        let mut is_earlier = false;
+        let mut is_outdated = false;
         let mut ticks = interval(self.interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        while left > 0 {
-            left -= 1;
+        while remaining > 0 {
+            remaining -= 1;
             ticks.tick().await;
             let nodes = client.nodes().await?;
-            let missing = if is_earlier { Some(Vec::new()) } else { client.missing().await? };
+            let missing = if is_outdated { Some(Vec::new()) } else { client.missing().await? };
             let missing = match missing {
-                Some(missing) => away(&nodes, missing),
+                Some(missing) => still_missing(&nodes, missing),
                 None => {
                     // An older node closes the connection after a request that it does not know.
-                    (client, is_earlier) = (client.another().await?, true);
-                    earlier(&client.status().await?.node.node);
+                    (client, is_outdated) = (client.another().await?, true);
+                    warn_outdated(&client.status().await?.node.node);
                     Vec::new()
                 }
             };
             match self.format.output {
-                Format::Json => print_json_while_read(&form(&nodes, &missing))?,
-                Format::Table => print_page(&head(&nodes, &missing), &table(&nodes, &missing), is_live)?,
+                Format::Json => print_json_while_read(&to_json(&nodes, &missing))?,
+                Format::Table => print_page(&summary(&nodes, &missing), &table(&nodes, &missing), is_live)?,
             }
         }
         Ok(())
@@ -73,27 +73,27 @@ impl Arguments {
 }
 
 /// Returns the missing workers that have not reconnected since.
-fn away(nodes: &Nodes, mut missing: Vec<MissingNode>) -> Vec<MissingNode> {
+fn still_missing(nodes: &Nodes, mut missing: Vec<MissingNode>) -> Vec<MissingNode> {
     // Both lists are sorted by name.
     missing.retain(|missing| nodes.nodes.binary_search_by(|node| node.node.cmp(&missing.node)).is_err());
     missing
 }
 
-fn head(nodes: &Nodes, missing: &[MissingNode]) -> String {
+fn summary(nodes: &Nodes, missing: &[MissingNode]) -> String {
     let ready = nodes.nodes.iter().filter(|node| node.status.takes_tasks()).count();
     let tasks: u64 = nodes.nodes.iter().map(|node| u64::from(node.tasks)).sum();
-    let away = match missing.len() {
+    let missing_note = match missing.len() {
         0 => String::new(),
         count => format!(", {count} missing"),
     };
-    let silent = match nodes.silent.len() {
+    let unreachable_note = match nodes.silent.len() {
         0 => String::new(),
         count => {
             format!("; workers of {} not listed", crate::output::plural(count, "unreachable control node"))
         }
     };
     format!(
-        "{}, {ready} ready, {}{away}{silent}\n\n",
+        "{}, {ready} ready, {}{missing_note}{unreachable_note}\n\n",
         crate::output::plural(nodes.nodes.len(), "node"),
         crate::output::plural(tasks, "task")
     )
@@ -102,16 +102,16 @@ fn head(nodes: &Nodes, missing: &[MissingNode]) -> String {
 fn table(nodes: &Nodes, missing: &[MissingNode]) -> Table {
     let mut columns = vec!["NODE", "STATUS", "OWNER", "TASKS", "CPU", "MEMORY", "LOAD", "DISK"];
     columns.extend((!missing.is_empty()).then_some("MISSING SINCE"));
-    let mut table = Table::new(&columns).keeps(&["NODE", "STATUS", "TASKS", "CPU", "MEMORY"]);
+    let mut table = Table::new(&columns).key_columns(&["NODE", "STATUS", "TASKS", "CPU", "MEMORY"]);
     let hosted = nodes.nodes.iter().map(|node| (&node.node, row(node)));
     let status = forms::word(NodeStatus::NotConnected);
-    let away = missing.iter().map(|missing| {
-        let mut row = vec![missing.node.to_string(), status.clone(), String::new(), tasks_then(missing)];
+    let missing_rows = missing.iter().map(|missing| {
+        let mut row = vec![missing.node.to_string(), status.clone(), String::new(), last_task_count(missing)];
         row.resize(8, String::new());
         row.push(forms::time(missing.since_unix_ms));
         (&missing.node, row)
     });
-    let rows: BTreeMap<&NodeId, Vec<String>> = hosted.chain(away).collect();
+    let rows: BTreeMap<&NodeId, Vec<String>> = hosted.chain(missing_rows).collect();
     for mut row in rows.into_values() {
         row.resize(columns.len(), String::new());
         table.row(row);
@@ -120,7 +120,7 @@ fn table(nodes: &Nodes, missing: &[MissingNode]) -> Table {
 }
 
 fn row(node: &Node) -> Vec<String> {
-    let percent = |part: Option<u8>| part.map(|percent| format!("{percent} %")).unwrap_or_default();
+    let percent = |usage: Option<u8>| usage.map(|percent| format!("{percent} %")).unwrap_or_default();
     vec![
         node.node.to_string(),
         forms::word(node.status),
@@ -133,7 +133,7 @@ fn row(node: &Node) -> Vec<String> {
     ]
 }
 
-fn form(nodes: &Nodes, missing: &[MissingNode]) -> Value {
+fn to_json(nodes: &Nodes, missing: &[MissingNode]) -> Value {
     let node = |node: &Node| {
         json!({
             "node": node.node.as_str(),
@@ -143,7 +143,7 @@ fn form(nodes: &Nodes, missing: &[MissingNode]) -> Value {
             "usage": forms::usage(&node.usage),
         })
     };
-    let away = |missing: &MissingNode| {
+    let missing_view = |missing: &MissingNode| {
         json!({
             "node": missing.node.as_str(),
             "status": forms::word(NodeStatus::NotConnected),
@@ -156,10 +156,10 @@ fn form(nodes: &Nodes, missing: &[MissingNode]) -> Value {
         })
     };
     let hosted = nodes.nodes.iter().map(|listed| (&listed.node, node(listed)));
-    let missing = missing.iter().map(|listed| (&listed.node, away(listed)));
+    let missing = missing.iter().map(|listed| (&listed.node, missing_view(listed)));
     let rows: BTreeMap<&NodeId, Value> = hosted.chain(missing).collect();
-    let silent: Vec<&str> = nodes.silent.iter().map(|node| node.as_str()).collect();
-    json!({"nodes": rows.into_values().collect::<Vec<_>>(), "silent": silent})
+    let unreachable: Vec<&str> = nodes.silent.iter().map(|node| node.as_str()).collect();
+    json!({"nodes": rows.into_values().collect::<Vec<_>>(), "silent": unreachable})
 }
 
 #[cfg(test)]
@@ -170,19 +170,23 @@ mod tests {
     #[test]
     fn nodes_are_shown_with_their_load() {
         let nodes = samples::nodes();
-        let missing = away(&nodes, ["worker-0", "worker-1"].map(samples::missing).to_vec());
+        let missing = still_missing(&nodes, ["worker-0", "worker-1"].map(samples::missing).to_vec());
         insta::assert_snapshot!(format!(
             "{}{}\n{:#}",
-            head(&nodes, &missing),
+            summary(&nodes, &missing),
             table(&nodes, &missing).render(false),
-            form(&nodes, &missing)
+            to_json(&nodes, &missing)
         ));
         insta::assert_snapshot!(table(&nodes, &missing).at_widths());
     }
 
     #[test]
-    fn the_pace_has_bounds() {
-        assert_eq!(pace("2s"), Ok(Duration::from_secs(2)));
-        assert!(pace("1ms").is_err() && pace("1m").is_err() && pace("soon").is_err());
+    fn refresh_interval_is_bounded() {
+        assert_eq!(refresh_interval("2s"), Ok(Duration::from_secs(2)));
+        assert!(
+            refresh_interval("1ms").is_err()
+                && refresh_interval("1m").is_err()
+                && refresh_interval("soon").is_err()
+        );
     }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use phalanx::{Right, Rights, SystemEntropy};
+use phalanx::{OperatorRole, Permissions, SystemEntropy};
 use phalanx_base::Entropy;
 use phalanx_operator::forms::{TimeSpan, Trouble};
 use phalanx_operator::{Client, Visitor};
@@ -17,7 +17,7 @@ use phalanx_web::{HttpServer, Web, bearer, is_same};
 use tokio::sync::{Mutex, watch};
 use tokio::time::sleep;
 
-use crate::config::runtime_folder;
+use crate::config::runtime_dir;
 use crate::exit::Failure;
 use crate::login::create;
 use crate::output::print;
@@ -45,8 +45,10 @@ pub(crate) struct Arguments {
 impl Arguments {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         // Connect first, so that errors are reported in the terminal and not in the browser.
-        let way =
-            Arc::new(ReachedNode { client: Mutex::new(self.target.connect().await?), target: self.target });
+        let connection = Arc::new(NodeConnection {
+            client: Mutex::new(self.target.connect().await?),
+            target: self.target,
+        });
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, self.port));
         let failed =
             |error| Failure::failed(format!("cannot listen on {address}: {error}; use another --port"));
@@ -55,24 +57,24 @@ impl Arguments {
         let token = format!("{:032x}", SystemEntropy::new().bits128());
         let link = format!("http://{address}/#token={token}");
         print(&format!("{link}\n"))?;
-        let _shortcut = if self.no_open { None } else { Shortcut::open(&link) };
+        let _shortcut = if self.no_open { None } else { RedirectFile::open(&link) };
         let connections = server.connections();
         let web = Web::through(move || {
-            let way = way.clone();
-            Box::pin(async move { way.client().await })
+            let connection = connection.clone();
+            Box::pin(async move { connection.client().await })
         });
-        let user = Visitor::new("ui", Rights::new(Right::Admin));
+        let user = Visitor::new("ui", Permissions::new(OperatorRole::Admin));
         let router = web.access(move |head| is_same(bearer(head)?, &token).then(|| user.clone())).router();
         tokio::select! {
             biased;
-            () = rests(connections, self.idle.map(Duration::from)) => Ok(()),
+            () = wait_until_idle(connections, self.idle.map(Duration::from)) => Ok(()),
             () = server.serve(router) => Ok(()),
         }
     }
 }
 
 /// Completes once no browser has been connected for `idle`. Stays pending if `idle` is `None`.
-async fn rests(mut connections: watch::Receiver<usize>, idle: Option<Duration>) {
+async fn wait_until_idle(mut connections: watch::Receiver<usize>, idle: Option<Duration>) {
     let Some(idle) = idle else { return std::future::pending().await };
     loop {
         let is_used = *connections.borrow_and_update() > 0;
@@ -85,12 +87,12 @@ async fn rests(mut connections: watch::Receiver<usize>, idle: Option<Duration>) 
 }
 
 /// A connection to a node that is reopened when it is lost.
-struct ReachedNode {
+struct NodeConnection {
     client: Mutex<Client>,
     target: Target,
 }
 
-impl ReachedNode {
+impl NodeConnection {
     async fn client(&self) -> Result<Client, Trouble> {
         let mut first = self.client.lock().await;
         if let Ok(client) = first.another().await {
@@ -103,29 +105,29 @@ impl ReachedNode {
 
 /// A temporary HTML file that redirects the browser to the link. Passing the link as an argument would expose
 /// its token to all users of the machine.
-struct Shortcut(PathBuf);
+struct RedirectFile(PathBuf);
 
-impl Shortcut {
+impl RedirectFile {
     /// Opens the link in the user's browser. Returns `None` if no browser can be started.
     fn open(link: &str) -> Option<Self> {
-        let folder = runtime_folder().unwrap_or_else(std::env::temp_dir);
-        let path = folder.join(format!("phalanx-ui-{:016x}.html", SystemEntropy::new().bits64()));
+        let directory = runtime_dir().unwrap_or_else(std::env::temp_dir);
+        let path = directory.join(format!("phalanx-ui-{:016x}.html", SystemEntropy::new().bits64()));
         let page = format!(
             "<!doctype html><meta http-equiv=\"refresh\" content=\"0; url={link}\"><a href=\"{link}\">Phalanx</a>\n"
         );
         create(&path).and_then(|mut file| file.write_all(page.as_bytes())).ok()?;
-        let shortcut = Self(path);
+        let redirect = Self(path);
         let opener = if cfg!(target_os = "macos") { "open" } else { "xdg-open" };
         let mut command = Command::new(opener);
-        command.arg(&shortcut.0).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        command.arg(&redirect.0).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         // Without a browser, the user can still open the printed link.
         let mut opening = command.spawn().ok()?;
         drop(tokio::task::spawn_blocking(move || opening.wait()));
-        Some(shortcut)
+        Some(redirect)
     }
 }
 
-impl Drop for Shortcut {
+impl Drop for RedirectFile {
     fn drop(&mut self) {
         let _ = fs::remove_file(&self.0);
     }
@@ -136,12 +138,12 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn it_ends_when_no_browser_is_connected_any_more() {
+    async fn exits_after_the_last_browser_disconnects() {
         let (open, connections) = watch::channel(1);
-        let resting = tokio::spawn(rests(connections, Some(Duration::from_secs(60))));
+        let waiting = tokio::spawn(wait_until_idle(connections, Some(Duration::from_secs(60))));
         sleep(Duration::from_secs(600)).await;
-        assert!(!resting.is_finished(), "a page is open");
+        assert!(!waiting.is_finished(), "a page is open");
         open.send(0).unwrap();
-        resting.await.unwrap();
+        waiting.await.unwrap();
     }
 }

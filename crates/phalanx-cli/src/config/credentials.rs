@@ -23,9 +23,9 @@ const NAMES: [(&str, &str); 6] = [
 
 /// Overrides keys with the credentials found in `directory`. Like environment variables, they are specific to
 /// this start, and so take precedence over the file.
-pub(super) fn read(layers: &mut Layers, folder: &Path) {
+pub(super) fn read(layers: &mut Layers, directory: &Path) {
     for (name, key) in NAMES {
-        let path = folder.join(name);
+        let path = directory.join(name);
         if let (true, Some(key), Some(path)) = (path.is_file(), key::find(key), path.to_str()) {
             layers.set(key, vec![path.to_owned()], Origin::Credential(name));
         }
@@ -37,17 +37,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_handed_over_wins_over_the_file() {
-        let folder = tempfile::tempdir().unwrap();
-        std::fs::write(folder.path().join("mqtt-key"), "").unwrap();
-        std::fs::write(folder.path().join("other"), "").unwrap();
+    fn systemd_credentials_override_the_file() {
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::write(directory.path().join("mqtt-key"), "").unwrap();
+        std::fs::write(directory.path().join("other"), "").unwrap();
         let mut layers = Layers::defaults();
         for key in ["secret-file", "mqtt-key"].map(|name| key::find(name).unwrap()) {
             layers.set(key, vec!["/etc/key".to_owned()], Origin::File("p.toml".into()));
         }
-        read(&mut layers, folder.path());
-        let value = |name| layers.given(name).map(|given| (given.values[0].clone(), given.from.to_string()));
-        let handed_over = folder.path().join("mqtt-key").display().to_string();
+        read(&mut layers, directory.path());
+        let value =
+            |name| layers.given(name).map(|given| (given.values[0].clone(), given.origin.to_string()));
+        let handed_over = directory.path().join("mqtt-key").display().to_string();
         assert_eq!(value("mqtt-key"), Some((handed_over, "credential: mqtt-key".to_owned())));
         assert_eq!(value("secret-file"), Some(("/etc/key".to_owned(), "p.toml".to_owned())));
         assert_eq!(value("worker-credential-file"), None);

@@ -23,7 +23,7 @@ pub(crate) struct ConfigArguments {
 pub(crate) struct Flags(Vec<(usize, Vec<String>)>);
 
 impl Flags {
-    pub(crate) fn put_over(&self, layers: &mut Layers) {
+    pub(crate) fn apply_to(&self, layers: &mut Layers) {
         for (key, values) in &self.0 {
             layers.set(&KEYS[*key], values.clone(), Origin::Flag);
         }

@@ -17,21 +17,21 @@ pub(crate) struct Http {
 pub(super) fn read(reader: &mut Reader<'_>, role: Role) -> Option<Http> {
     let listen = reader.one::<SocketAddr>("http");
     let origins: Vec<WebOrigin> = reader.all("http-origins");
-    let is_behind_proxy = reader.must("http-behind-proxy", false);
+    let is_behind_proxy = reader.one_or("http-behind-proxy", false);
     let is_given = reader.layers.given("http").is_some();
     if !is_given && !origins.is_empty() {
-        let words = "http-origins: requires the HTTP API: set http, such as 127.0.0.1:7070";
-        reader.mistake("http-origins", words.to_owned());
+        let message = "http-origins: requires the HTTP API: set http, such as 127.0.0.1:7070";
+        reader.add_error("http-origins", message.to_owned());
     }
     if is_given && role != Role::Control {
-        let words = "http: only control nodes serve the HTTP API: set it on a control node";
-        reader.mistake("http", words.to_owned());
+        let message = "http: only control nodes serve the HTTP API: set it on a control node";
+        reader.add_error("http", message.to_owned());
     }
     let listen = listen?;
     if !listen.ip().is_loopback() && !is_behind_proxy {
-        let words = "http: tokens would cross the network unencrypted: use 127.0.0.1:7070, or set \
+        let message = "http: tokens would cross the network unencrypted: use 127.0.0.1:7070, or set \
              http-behind-proxy = true if the address is reachable only through a TLS proxy";
-        reader.mistake("http", words.to_owned());
+        reader.add_error("http", message.to_owned());
     }
     Some(Http { listen, origins })
 }
@@ -47,14 +47,14 @@ mod tests {
         for (name, value) in values {
             layers.set(key::find(name).unwrap(), vec![(*value).to_owned()], Origin::Flag);
         }
-        let mut reader = Reader { layers: &layers, mistakes: Vec::new() };
+        let mut reader = Reader { layers: &layers, errors: Vec::new() };
         let http = read(&mut reader, role);
-        let mistakes: Vec<String> = reader.mistakes.iter().map(ToString::to_string).collect();
-        if mistakes.is_empty() { Ok(http) } else { Err(mistakes.join("\n")) }
+        let errors: Vec<String> = reader.errors.iter().map(ToString::to_string).collect();
+        if errors.is_empty() { Ok(http) } else { Err(errors.join("\n")) }
     }
 
     #[test]
-    fn tokens_do_not_go_over_the_network_in_the_clear() {
+    fn non_loopback_address_requires_a_proxy() {
         let read = |values: &[(&str, &str)]| read_as(Role::Control, values);
         assert_eq!(read(&[]), Ok(None));
         assert!(read(&[("http", "127.0.0.1:7070")]).unwrap().is_some());

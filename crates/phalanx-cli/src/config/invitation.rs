@@ -6,7 +6,7 @@ use std::path::Path;
 use phalanx::{Login, Role};
 
 use super::layers::{Layers, Origin};
-use super::{Mistake, key};
+use super::{ConfigError, key};
 use crate::login::read_text;
 
 /// The configuration key for the invitation file.
@@ -26,24 +26,26 @@ pub(crate) fn invitation(path: &Path) -> Result<Login, String> {
 
 /// Sets the keys that the invitation implies, unless another layer has set them. Fails if that layer
 /// contradicts the invitation.
-pub(super) fn read(layers: &mut Layers) -> Result<(), Mistake> {
+pub(super) fn read(layers: &mut Layers) -> Result<(), ConfigError> {
     let Some(given) = layers.given(FILE) else { return Ok(()) };
-    let (path, place) = (given.values.concat(), given.from.to_string());
-    let wrong =
-        |words: String| Mistake { place: place.clone(), words: format!("{FILE} = {path:?}: {words}") };
-    let invitation = invitation(Path::new(&path)).map_err(wrong)?;
-    let told = [
+    let (path, source) = (given.values.concat(), given.origin.to_string());
+    let invalid = |message: String| ConfigError {
+        source: source.clone(),
+        message: format!("{FILE} = {path:?}: {message}"),
+    };
+    let invitation = invitation(Path::new(&path)).map_err(invalid)?;
+    let implied = [
         ("cluster", invitation.cluster().to_owned()),
         ("role", Role::Worker.to_string()),
         ("node", invitation.passport().name.to_string()),
     ];
-    for (name, value) in told {
-        match layers.given(name).filter(|given| given.from != Origin::Default) {
+    for (name, value) in implied {
+        match layers.given(name).filter(|given| given.origin != Origin::Default) {
             // The role is not compared, because it may be written in a different case.
             Some(given) if given.values.concat().trim() != value && name != "role" => {
-                return Err(wrong(format!(
+                return Err(invalid(format!(
                     "the invitation is for {name} {value}, which conflicts with the value from {}",
-                    given.from
+                    given.origin
                 )));
             }
             Some(_) => {}
@@ -54,8 +56,8 @@ pub(super) fn read(layers: &mut Layers) -> Result<(), Mistake> {
 }
 
 impl Layers {
-    fn extend(&mut self, told: Option<(&'static key::Key, String)>) {
-        if let Some((key, value)) = told {
+    fn extend(&mut self, setting: Option<(&'static key::Key, String)>) {
+        if let Some((key, value)) = setting {
             self.set(key, vec![value], Origin::Invitation);
         }
     }

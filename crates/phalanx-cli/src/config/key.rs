@@ -438,18 +438,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_in_kebab_case_and_told_apart() {
-        for (place, key) in KEYS.iter().enumerate() {
+    fn keys_are_kebab_case_and_unique() {
+        for (index, key) in KEYS.iter().enumerate() {
             let is_letter = |byte: u8| byte.is_ascii_lowercase() || b"-.".contains(&byte);
             assert!(key.name.bytes().all(is_letter), "{}", key.name);
-            assert!(KEYS[..place].iter().all(|other| other.name != key.name), "{}", key.name);
+            assert!(KEYS[..index].iter().all(|other| other.name != key.name), "{}", key.name);
         }
         assert_eq!(find("data-dir").unwrap().variable(), "PHALANX_DATA_DIR");
         assert_eq!(find("drivers.kv.keys-max").unwrap().variable(), "PHALANX_DRIVERS_KV_KEYS_MAX");
     }
 
     #[test]
-    fn the_nearest_word_is_the_one_that_was_meant() {
+    fn nearest_key_is_suggested_for_a_typo() {
         assert_eq!((distance("", "ab"), distance("kitten", "sitting"), distance("a", "a")), (2, 3, 0));
         let names = || KEYS.iter().map(|key| key.name);
         assert_eq!(nearest("listn", names()), Some("listen"));

@@ -15,7 +15,7 @@ impl FromStr for NodeLabels {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let read = match text.parse() {
-            Err(LabelsError::NameWithValue { .. }) => with_values(text)?.parse(),
+            Err(LabelsError::NameWithValue { .. }) => expand_shorthand(text)?.parse(),
             read => read,
         };
         read.map(Self).map_err(|error: LabelsError| match error {
@@ -32,7 +32,7 @@ impl FromStr for NodeLabels {
 }
 
 /// Expands each `name=value` label to `name;name=value`.
-fn with_values(text: &str) -> Result<String, String> {
+fn expand_shorthand(text: &str) -> Result<String, String> {
     let items = text.split(',').map(|item| {
         let (label, keys) = item.split_once(';').unwrap_or((item, ""));
         let Some((name, _)) = label.split_once('=') else { return Ok(item.to_owned()) };
@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn labels_have_values_as_on_the_command_line() {
+    fn key_value_shorthand_is_expanded() {
         for (text, expected) in [
             ("zone=a", "zone;zone=a"),
             ("gpu, zone=a ,core;group=b", "gpu,zone;zone=a,core;group=b"),

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 
 use phalanx_base::saved_text;
 
-use super::Mistake;
+use super::ConfigError;
 use super::key::{self, Count, KEYS, Key};
-use super::spelling::list;
+use super::syntax::list;
 use crate::size::Size;
-use crate::written;
+use crate::toml_file;
 
 /// Size limit of a configuration file, far above that of any real one.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
@@ -43,52 +43,52 @@ impl fmt::Display for Origin {
 
 /// The values of a configuration key, and their source.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Given {
+pub(crate) struct Entry {
     pub(crate) values: Vec<String>,
-    pub(crate) from: Origin,
+    pub(crate) origin: Origin,
 }
 
 /// The merged configuration: for each key, the values from the last layer that set it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Layers {
-    given: BTreeMap<&'static str, Given>,
+    given: BTreeMap<&'static str, Entry>,
     /// The configuration file that was read last.
     file: Option<PathBuf>,
     /// Warnings about environment variables that override the file, by key.
-    overruled: BTreeMap<&'static str, String>,
+    overrides: BTreeMap<&'static str, String>,
 }
 
 /// The keys whose environment variables the CLI's client commands also read. A shell that is set up for those
 /// commands may pass them to an agent by accident.
-const OF_COMMANDS: [&str; 3] = ["cluster", "socket", "secret-file"];
+const SHARED_WITH_CLIENT: [&str; 3] = ["cluster", "socket", "secret-file"];
 
 impl Layers {
     /// Returns a configuration that has only the default values.
     pub(crate) fn defaults() -> Self {
         let given = KEYS.iter().filter_map(|key| {
             let values = vec![key.default?.to_owned()];
-            Some((key.name, Given { values, from: Origin::Default }))
+            Some((key.name, Entry { values, origin: Origin::Default }))
         });
         Self { given: given.collect(), ..Self::default() }
     }
 
     /// Sets a key, and overrides any earlier layer.
-    pub(crate) fn set(&mut self, key: &Key, values: Vec<String>, from: Origin) {
+    pub(crate) fn set(&mut self, key: &Key, values: Vec<String>, origin: Origin) {
         if let Some(key) = key::find(key.name) {
             // This layer takes precedence, so a warning about the environment variable no longer applies.
-            self.overruled.remove(key.name);
-            self.given.insert(key.name, Given { values, from });
+            self.overrides.remove(key.name);
+            self.given.insert(key.name, Entry { values, origin });
         }
     }
 
-    pub(crate) fn given(&self, name: &str) -> Option<&Given> {
+    pub(crate) fn given(&self, name: &str) -> Option<&Entry> {
         self.given.get(name)
     }
 
     /// Returns the warnings about environment variables that are meant for client commands but override the
     /// file.
-    pub(crate) fn overruled(&self) -> impl Iterator<Item = &str> {
-        self.overruled.values().map(String::as_str)
+    pub(crate) fn overrides(&self) -> impl Iterator<Item = &str> {
+        self.overrides.values().map(String::as_str)
     }
 
     /// Returns the keys whose values differ in `other`.
@@ -98,30 +98,30 @@ impl Layers {
     }
 
     /// Reads a configuration file as a new layer.
-    pub(crate) fn read_file(&mut self, path: &Path) -> Result<(), Vec<Mistake>> {
-        let wrong = |words: String| vec![Mistake { place: path.display().to_string(), words }];
-        let length = std::fs::metadata(path).map_err(|error| wrong(error.to_string()))?.len();
+    pub(crate) fn read_file(&mut self, path: &Path) -> Result<(), Vec<ConfigError>> {
+        let invalid = |message: String| vec![ConfigError { source: path.display().to_string(), message }];
+        let length = std::fs::metadata(path).map_err(|error| invalid(error.to_string()))?.len();
         if length > FILE_BYTES_MAX {
-            return Err(wrong(format!("too large for a configuration file: {}", Size(length))));
+            return Err(invalid(format!("too large for a configuration file: {}", Size(length))));
         }
-        let bytes = std::fs::read(path).map_err(|error| wrong(error.to_string()))?;
-        let text = saved_text(&bytes).map_err(|error| wrong(error.to_string()))?;
+        let bytes = std::fs::read(path).map_err(|error| invalid(error.to_string()))?;
+        let text = saved_text(&bytes).map_err(|error| invalid(error.to_string()))?;
         self.read_toml(&text, path)
     }
 
-    fn read_toml(&mut self, text: &str, path: &Path) -> Result<(), Vec<Mistake>> {
-        let place = path.display().to_string();
-        let table = written::table(text)
-            .map_err(|(line, words)| vec![Mistake { place: format!("{place}:{line}"), words }])?;
+    fn read_toml(&mut self, text: &str, path: &Path) -> Result<(), Vec<ConfigError>> {
+        let source = path.display().to_string();
+        let table = toml_file::table(text)
+            .map_err(|(line, message)| vec![ConfigError { source: format!("{source}:{line}"), message }])?;
         self.file = Some(path.to_owned());
-        let mut mistakes = Vec::new();
-        for (name, value) in flat(table) {
-            match known(&name).and_then(|key| Ok((key, values(key, value)?))) {
+        let mut errors = Vec::new();
+        for (name, value) in flatten(table) {
+            match find_key(&name).and_then(|key| Ok((key, values(key, value)?))) {
                 Ok((key, values)) => self.set(key, values, Origin::File(path.to_owned())),
-                Err(words) => mistakes.push(Mistake { place: place.clone(), words }),
+                Err(message) => errors.push(ConfigError { source: source.clone(), message }),
             }
         }
-        if mistakes.is_empty() { Ok(()) } else { Err(mistakes) }
+        if errors.is_empty() { Ok(()) } else { Err(errors) }
     }
 
     /// Reads the environment variables as a new layer. List values are separated by spaces or commas.
@@ -133,9 +133,9 @@ impl Layers {
                 Count::One => vec![value],
                 Count::Many => list(key.value, &value),
             };
-            let change = self.change_of_file(key, &values);
+            let change = self.override_warning(key, &values);
             self.set(key, values, Origin::Variable(name));
-            self.overruled.extend(change.map(|words| (key.name, words)));
+            self.overrides.extend(change.map(|message| (key.name, message)));
         }
     }
 }
@@ -144,31 +144,31 @@ impl Layers {
     /// Returns a warning if an environment variable that client commands share overrides the file. For
     /// `socket`, it warns even if the file does not set it, because the default path depends on the file's
     /// settings.
-    fn change_of_file(&self, key: &Key, values: &[String]) -> Option<String> {
-        let file = self.file.as_ref().filter(|_| OF_COMMANDS.contains(&key.name))?;
-        let before = self.given(key.name).filter(|given| matches!(given.from, Origin::File(_)));
+    fn override_warning(&self, key: &Key, values: &[String]) -> Option<String> {
+        let file = self.file.as_ref().filter(|_| SHARED_WITH_CLIENT.contains(&key.name))?;
+        let before = self.given(key.name).filter(|given| matches!(given.origin, Origin::File(_)));
         let is_changed = before.map_or(key.name == "socket", |before| before.values != values);
         let (variable, name, file) = (key.variable(), key.name, file.display());
-        let words = format!(
+        let message = format!(
             "{variable}, which client commands also read, overrides {name} in {file}: unset it unless \
              this is intended"
         );
-        is_changed.then_some(words)
+        is_changed.then_some(message)
     }
 }
 
 /// Flattens a TOML table into dotted key names and their values. A nested table is expanded only if its name
 /// is the prefix of a known key.
-fn flat(table: toml::Table) -> Vec<(String, toml::Value)> {
+fn flatten(table: toml::Table) -> Vec<(String, toml::Value)> {
     let mut found = Vec::new();
     // The parser limits how deeply tables can nest.
-    let mut left: Vec<(String, toml::Value)> = table.into_iter().rev().collect();
-    while let Some((name, value)) = left.pop() {
-        let begins = |key: &Key| key.name.strip_prefix(&name).is_some_and(|rest| rest.starts_with('.'));
+    let mut pending: Vec<(String, toml::Value)> = table.into_iter().rev().collect();
+    while let Some((name, value)) = pending.pop() {
+        let has_prefix = |key: &Key| key.name.strip_prefix(&name).is_some_and(|rest| rest.starts_with('.'));
         match value {
-            toml::Value::Table(inner) if KEYS.iter().any(begins) => {
+            toml::Value::Table(inner) if KEYS.iter().any(has_prefix) => {
                 let inside = inner.into_iter().rev().map(|(inner, value)| (format!("{name}.{inner}"), value));
-                left.extend(inside);
+                pending.extend(inside);
             }
             value => found.push((name, value)),
         }
@@ -176,7 +176,7 @@ fn flat(table: toml::Table) -> Vec<(String, toml::Value)> {
     found
 }
 
-fn known(name: &str) -> Result<&'static Key, String> {
+fn find_key(name: &str) -> Result<&'static Key, String> {
     if let Some(key) = key::find(name) {
         return Ok(key);
     }
@@ -208,13 +208,13 @@ fn text(key: &Key, value: toml::Value) -> Result<String, String> {
     match value {
         toml::Value::String(text) => Ok(text),
         toml::Value::Integer(number) => Ok(number.to_string()),
-        toml::Value::Boolean(is_so) if key.value == "BOOL" => Ok(is_so.to_string()),
+        toml::Value::Boolean(flag) if key.value == "BOOL" => Ok(flag.to_string()),
         value => {
-            let wanted = match key.count {
+            let expected = match key.count {
                 Count::One => "a string",
                 Count::Many => "a list of strings",
             };
-            Err(format!("{:?} has type {}: expected {wanted}", key.name, value.type_str()))
+            Err(format!("{:?} has type {}: expected {expected}", key.name, value.type_str()))
         }
     }
 }
@@ -223,18 +223,18 @@ fn text(key: &Key, value: toml::Value) -> Result<String, String> {
 mod tests {
     use super::*;
 
-    fn file(text: &str) -> Result<Layers, Vec<Mistake>> {
+    fn file(text: &str) -> Result<Layers, Vec<ConfigError>> {
         let mut layers = Layers::defaults();
         layers.read_toml(text, Path::new("p.toml"))?;
         Ok(layers)
     }
 
-    fn words(text: &str) -> String {
-        file(text).unwrap_err().iter().map(Mistake::to_string).collect::<Vec<_>>().join("\n")
+    fn error_text(text: &str) -> String {
+        file(text).unwrap_err().iter().map(ConfigError::to_string).collect::<Vec<_>>().join("\n")
     }
 
     #[test]
-    fn later_layers_win() {
+    fn later_layers_override_earlier_ones() {
         let mut layers = file("cluster = \"a\"\nweight = 2\nzone = \"z\"\n").unwrap();
         layers.read_environment(|name| match name {
             "PHALANX_CLUSTER" => Some("b".to_owned()),
@@ -243,36 +243,36 @@ mod tests {
             _ => None,
         });
         layers.set(key::find("weight").unwrap(), vec!["3".to_owned()], Origin::Flag);
-        let value = |name| layers.given(name).map(|given| (given.values.join("|"), given.from.to_string()));
-        let told = |value: &str, from: &str| Some((value.to_owned(), from.to_owned()));
-        assert_eq!(value("cluster"), told("b", "environment: PHALANX_CLUSTER"));
-        assert_eq!(value("discover"), told("x:1|y:2", "environment: PHALANX_DISCOVER"));
-        assert_eq!(value("zone"), told("z", "p.toml"));
-        assert_eq!(value("weight"), told("3", "flag"));
-        assert_eq!(value("preset"), told("lan", "default"));
+        let value = |name| layers.given(name).map(|given| (given.values.join("|"), given.origin.to_string()));
+        let entry = |value: &str, from: &str| Some((value.to_owned(), from.to_owned()));
+        assert_eq!(value("cluster"), entry("b", "environment: PHALANX_CLUSTER"));
+        assert_eq!(value("discover"), entry("x:1|y:2", "environment: PHALANX_DISCOVER"));
+        assert_eq!(value("zone"), entry("z", "p.toml"));
+        assert_eq!(value("weight"), entry("3", "flag"));
+        assert_eq!(value("preset"), entry("lan", "default"));
         assert_eq!(value("listen"), None);
     }
 
     #[test]
-    fn mistakes_are_named_and_never_quote_a_secret() {
-        assert_eq!(words("clustr = \"a\""), "p.toml: unknown key \"clustr\": did you mean \"cluster\"?");
-        assert!(words("secret = \"hush\"").contains("secret-file"));
-        assert!(!words("secret = \"hush\"").contains("hush"));
-        let broken = words("cluster = \"a\"\nsecret-file = hush");
+    fn errors_name_the_key_and_never_quote_a_secret() {
+        assert_eq!(error_text("clustr = \"a\""), "p.toml: unknown key \"clustr\": did you mean \"cluster\"?");
+        assert!(error_text("secret = \"hush\"").contains("secret-file"));
+        assert!(!error_text("secret = \"hush\"").contains("hush"));
+        let broken = error_text("cluster = \"a\"\nsecret-file = hush");
         assert!(broken.starts_with("p.toml:2: ") && !broken.contains("hush"), "{broken}");
-        assert!(words("zone = [\"a\"]").contains("expected a string"));
-        assert!(words("discover = { a = 1 }").contains("a list of strings"));
-        assert_eq!(words("a = 1\nb = 2").lines().count(), 2, "all errors are reported together");
-        let inside = words("[drivers.kv]\nkey-max = 2");
+        assert!(error_text("zone = [\"a\"]").contains("expected a string"));
+        assert!(error_text("discover = { a = 1 }").contains("a list of strings"));
+        assert_eq!(error_text("a = 1\nb = 2").lines().count(), 2, "all errors are reported together");
+        let inside = error_text("[drivers.kv]\nkey-max = 2");
         assert!(inside.contains("\"drivers.kv.key-max\": did you mean \"drivers.kv.keys-max\"?"), "{inside}");
-        assert!(words("[driver.kv]\nenabled = true").contains("unknown key \"driver\""));
-        assert!(words("[drivers]\nkv = true").contains("unknown key \"drivers.kv\""));
-        assert!(words("drivers = 1").contains("unknown key \"drivers\""));
-        assert!(words("cluster = true").contains("expected a string"));
+        assert!(error_text("[driver.kv]\nenabled = true").contains("unknown key \"driver\""));
+        assert!(error_text("[drivers]\nkv = true").contains("unknown key \"drivers.kv\""));
+        assert!(error_text("drivers = 1").contains("unknown key \"drivers\""));
+        assert!(error_text("cluster = true").contains("expected a string"));
     }
 
     #[test]
-    fn tables_are_keys_with_dots() {
+    fn tables_are_flattened_to_dotted_keys() {
         let layers = file("cluster = \"m\"\n[drivers.kv]\nenabled = true\nkeys-max = 7\n[drivers.files]\nread = [\"a=/a\"]\n").unwrap();
         let value = |name| layers.given(name).map(|given| given.values.join("|"));
         assert_eq!(value("drivers.kv.enabled").as_deref(), Some("true"));
@@ -281,37 +281,37 @@ mod tests {
     }
 
     #[test]
-    fn a_variable_for_commands_changes_a_file_with_a_word() {
-        let overruled = |text: &str, variable: &str, value: &str| {
+    fn client_variable_that_overrides_the_file_produces_a_warning() {
+        let overrides = |text: &str, variable: &str, value: &str| {
             let mut layers = file(text).unwrap();
             layers.read_environment(|name| (name == variable).then(|| value.to_owned()));
-            layers.overruled().collect::<String>()
+            layers.overrides().collect::<String>()
         };
-        let told = overruled("cluster = \"a\"", "PHALANX_CLUSTER", "b");
+        let result = overrides("cluster = \"a\"", "PHALANX_CLUSTER", "b");
         assert!(
-            told.starts_with("PHALANX_CLUSTER, ") && told.contains("cluster in p.toml: unset it"),
-            "{told}"
+            result.starts_with("PHALANX_CLUSTER, ") && result.contains("cluster in p.toml: unset it"),
+            "{result}"
         );
-        assert!(overruled("socket = \"/a\"", "PHALANX_SOCKET", "/b").contains("socket in p.toml"));
-        assert!(overruled("cluster = \"a\"", "PHALANX_SOCKET", "/b").contains("socket in p.toml"));
+        assert!(overrides("socket = \"/a\"", "PHALANX_SOCKET", "/b").contains("socket in p.toml"));
+        assert!(overrides("cluster = \"a\"", "PHALANX_SOCKET", "/b").contains("socket in p.toml"));
         for (text, variable, value) in [
             ("cluster = \"a\"", "PHALANX_CLUSTER", "a"),
             ("zone = \"a\"", "PHALANX_CLUSTER", "a"),
             ("zone = \"a\"", "PHALANX_ZONE", "b"),
         ] {
-            assert_eq!(overruled(text, variable, value), "", "{variable}");
+            assert_eq!(overrides(text, variable, value), "", "{variable}");
         }
         let mut without = Layers::defaults();
         without.read_environment(|name| (name == "PHALANX_SOCKET").then(|| "/b".to_owned()));
-        assert_eq!(without.overruled().next(), None, "there is no file");
-        let mut told = file("cluster = \"a\"").unwrap();
-        told.read_environment(|name| (name == "PHALANX_CLUSTER").then(|| "b".to_owned()));
-        told.set(key::find("cluster").unwrap(), vec!["c".to_owned()], Origin::Flag);
-        assert_eq!(told.overruled().next(), None, "the flag takes precedence");
+        assert_eq!(without.overrides().next(), None, "there is no file");
+        let mut result = file("cluster = \"a\"").unwrap();
+        result.read_environment(|name| (name == "PHALANX_CLUSTER").then(|| "b".to_owned()));
+        result.set(key::find("cluster").unwrap(), vec!["c".to_owned()], Origin::Flag);
+        assert_eq!(result.overrides().next(), None, "the flag takes precedence");
     }
 
     #[test]
-    fn a_list_of_one_may_be_written_without_brackets() {
+    fn single_item_list_needs_no_brackets() {
         for text in ["discover = \"a:1\"", "discover = [\"a:1\"]"] {
             assert_eq!(file(text).unwrap().given("discover").unwrap().values, ["a:1"]);
         }

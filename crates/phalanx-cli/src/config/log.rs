@@ -12,11 +12,11 @@ pub(crate) struct Log {
 
 /// The parsed value of `log-format`.
 #[derive(Default)]
-pub(super) struct Form {
+pub(super) struct LogFormat {
     pub(super) is_json: bool,
 }
 
-impl FromStr for Form {
+impl FromStr for LogFormat {
     type Err = &'static str;
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         match text {

@@ -16,7 +16,7 @@ mod page;
 mod provision;
 mod settings;
 mod source;
-mod spelling;
+mod syntax;
 mod values;
 
 use std::env;
@@ -51,20 +51,20 @@ use crate::exit::Failure;
 
 /// One error in a configuration, with the source that it comes from.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Mistake {
-    place: String,
-    words: String,
+pub(crate) struct ConfigError {
+    source: String,
+    message: String,
 }
 
-impl fmt::Display for Mistake {
+impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.place, self.words)
+        write!(f, "{}: {}", self.source, self.message)
     }
 }
 
 /// Returns `$XDG_RUNTIME_DIR`, the directory for this user's sockets, if it is set.
-pub(crate) fn runtime_folder() -> Option<PathBuf> {
-    env::var_os("XDG_RUNTIME_DIR").filter(|folder| !folder.is_empty()).map(PathBuf::from)
+pub(crate) fn runtime_dir() -> Option<PathBuf> {
+    env::var_os("XDG_RUNTIME_DIR").filter(|directory| !directory.is_empty()).map(PathBuf::from)
 }
 
 impl ConfigArguments {
@@ -72,31 +72,31 @@ impl ConfigArguments {
     pub(crate) fn layers(&self) -> Result<Layers, Failure> {
         let mut layers = Layers::defaults();
         if let Some(path) = &self.config {
-            layers.read_file(path).map_err(|mistakes| failure(&mistakes))?;
+            layers.read_file(path).map_err(|errors| failure(&errors))?;
         }
-        if let Some(folder) = env::var_os(credentials::VARIABLE) {
-            credentials::read(&mut layers, Path::new(&folder));
+        if let Some(directory) = env::var_os(credentials::VARIABLE) {
+            credentials::read(&mut layers, Path::new(&directory));
         }
         layers.read_environment(|name| env::var(name).ok());
-        self.flags.put_over(&mut layers);
-        invitation::read(&mut layers).map_err(|mistake| failure(&[mistake]))?;
+        self.flags.apply_to(&mut layers);
+        invitation::read(&mut layers).map_err(|error| failure(&[error]))?;
         Ok(layers)
     }
 
     /// Reads all configuration layers and validates them.
     pub(crate) fn settings(&self) -> Result<Settings, Failure> {
-        Settings::read(&self.layers()?, runtime_folder().as_deref()).map_err(|mistakes| failure(&mistakes))
+        Settings::read(&self.layers()?, runtime_dir().as_deref()).map_err(|errors| failure(&errors))
     }
 }
 
-fn failure(mistakes: &[Mistake]) -> Failure {
-    let lines: Vec<String> = mistakes.iter().map(Mistake::to_string).collect();
+fn failure(errors: &[ConfigError]) -> Failure {
+    let lines: Vec<String> = errors.iter().map(ConfigError::to_string).collect();
     Failure::usage(lines.join("\n"))
 }
 
 /// Returns a warning for each `PHALANX_*` environment variable that looks like a misspelled key. These are
 /// not errors, because other software may use the prefix too.
-pub(crate) fn likely_mistakes(variables: impl Iterator<Item = String>) -> Vec<String> {
+pub(crate) fn misspelled_variables(variables: impl Iterator<Item = String>) -> Vec<String> {
     let known: Vec<String> = KEYS.iter().map(key::Key::variable).collect();
     let ours = |name: &String| name.starts_with("PHALANX_") && !known.contains(name);
     let mut found = Vec::new();
@@ -117,18 +117,19 @@ mod tests {
     use super::*;
 
     /// Returns the settings that a configuration file with these contents produces.
-    fn told(bytes: &[u8]) -> Result<Settings, String> {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("agent.toml");
+    fn load(bytes: &[u8]) -> Result<Settings, String> {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("agent.toml");
         std::fs::write(&path, bytes).unwrap();
-        let words = |mistakes: Vec<Mistake>| mistakes.iter().map(Mistake::to_string).collect::<String>();
+        let join_errors =
+            |errors: Vec<ConfigError>| errors.iter().map(ConfigError::to_string).collect::<String>();
         let mut layers = Layers::defaults();
-        layers.read_file(&path).map_err(words)?;
-        Settings::read(&layers, None).map_err(words)
+        layers.read_file(&path).map_err(join_errors)?;
+        Settings::read(&layers, None).map_err(join_errors)
     }
 
     #[test]
-    fn a_configuration_is_read_as_people_write_it() {
+    fn values_are_parsed_leniently() {
         let usual = r#"
             cluster = "try"
             role = "Worker"
@@ -145,7 +146,7 @@ mod tests {
             logs = "/var/log/phalanx"
             memory-max = "1GB"
         "#;
-        let settings = told(usual.as_bytes()).unwrap();
+        let settings = load(usual.as_bytes()).unwrap();
         assert_eq!((settings.role, settings.form_deadline.as_secs()), (phalanx::Role::Worker, 90));
         assert_eq!(
             (settings.node.unwrap().as_str(), settings.labels.to_string().as_str()),
@@ -154,12 +155,12 @@ mod tests {
         assert_eq!(settings.drivers.kv.unwrap().bytes_max, 500 << 20);
         assert_eq!(settings.drivers.process.unwrap().memory_bytes_max, Some(1_000_000_000));
 
-        let months = told(b"cluster = \"try\"\nform-deadline = \"5M\"").unwrap_err();
+        let months = load(b"cluster = \"try\"\nform-deadline = \"5M\"").unwrap_err();
         assert!(months.contains("5m for minutes"), "{months}");
     }
 
     #[test]
-    fn a_configuration_is_read_as_editors_save_it() {
+    fn file_is_read_in_any_common_encoding() {
         let text = "cluster = \"try\"\r\nzone = \"Z\u{fc}rich\"\r\n";
         let wide: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
         let mac = text.replace("\r\n", "\r");
@@ -169,16 +170,16 @@ mod tests {
             &[b"\xff\xfe", &wide[..]].concat(),
             &[b"\xef\xbb\xbf", text.as_bytes()].concat(),
         ] {
-            assert_eq!(told(bytes).unwrap().zone, "Z\u{fc}rich", "{}", bytes.escape_ascii());
+            assert_eq!(load(bytes).unwrap().zone, "Z\u{fc}rich", "{}", bytes.escape_ascii());
         }
-        let old = told(b"cluster = \"try\"\nzone = \"Z\xfcrich\"\n").unwrap_err();
+        let old = load(b"cluster = \"try\"\nzone = \"Z\xfcrich\"\n").unwrap_err();
         assert!(old.ends_with("agent.toml: line 2 is not UTF-8: save it as UTF-8"), "{old}");
     }
 
     #[test]
-    fn limits_that_do_not_hold_together_are_named() {
+    fn conflicting_limits_produce_warnings() {
         let programs = "cluster = \"a\"\n[drivers.process]\nprograms = [\"sh\"]\nroots = [\"/\"]\nlogs = \"/l\"\nprograms-max = ";
-        let warnings = |text: String| told(text.as_bytes()).unwrap().drivers.warnings(false).join("\n");
+        let warnings = |text: String| load(text.as_bytes()).unwrap().drivers.warnings(false).join("\n");
         let many = warnings(format!("{programs}2000"));
         assert!(
             many.contains("only 128 programs can run concurrently") && many.contains("15.6 GiB"),
@@ -191,9 +192,9 @@ mod tests {
     }
 
     #[test]
-    fn typing_errors_in_the_environment_are_told() {
+    fn misspelled_environment_variables_are_reported() {
         let names = ["PHALANX_CLUSTR", "PHALANX_SECRET", "PHALANX_SERVICE_HOST", "PATH", "PHALANX_NODE"];
-        let found = likely_mistakes(names.map(str::to_owned).into_iter());
+        let found = misspelled_variables(names.map(str::to_owned).into_iter());
         assert_eq!(found.len(), 1);
         assert!(found[0].contains("PHALANX_CLUSTER"), "{}", found[0]);
     }

@@ -52,7 +52,7 @@ pub(crate) struct MqttTls {
 pub(super) fn read(reader: &mut Reader<'_>, role: Role) -> Mqtt {
     let mqtt = Mqtt {
         plain: Listen { tcp: reader.one("mqtt"), websocket: reader.one("mqtt-websocket") },
-        is_open: reader.must("mqtt-open", false),
+        is_open: reader.one_or("mqtt-open", false),
         tls: tls(reader),
         origins: reader.all("mqtt-websocket-origins"),
     };
@@ -60,30 +60,33 @@ pub(super) fn read(reader: &mut Reader<'_>, role: Role) -> Mqtt {
         let is_given =
             |key: &&str| reader.layers.given(key).is_some() && (*key != "mqtt-open" || mqtt.is_open);
         if let Some(key) = KEYS.into_iter().find(is_given) {
-            let words = format!("{key}: only control nodes accept MQTT clients: set it on a control node");
-            reader.mistake(key, words);
+            let message = format!("{key}: only control nodes accept MQTT clients: set it on a control node");
+            reader.add_error(key, message);
         }
         return Mqtt::default();
     }
-    let is_reached = |address: Option<SocketAddr>| address.is_some_and(|address| !address.ip().is_loopback());
+    let is_external =
+        |address: Option<SocketAddr>| address.is_some_and(|address| !address.ip().is_loopback());
     if mqtt.is_open
-        && (is_reached(mqtt.plain.websocket) || is_reached(mqtt.plain.tcp) || mqtt.plain == Listen::default())
+        && (is_external(mqtt.plain.websocket)
+            || is_external(mqtt.plain.tcp)
+            || mqtt.plain == Listen::default())
     {
-        let listen = if is_reached(mqtt.plain.websocket) {
+        let listen = if is_external(mqtt.plain.websocket) {
             "mqtt-websocket = \"127.0.0.1:8083\""
         } else {
             "mqtt = \"127.0.0.1:1883\""
         };
-        let words =
+        let message =
             format!("mqtt-open: a listener without passwords must use a loopback address: set {listen}");
-        reader.mistake("mqtt-open", words);
+        reader.add_error("mqtt-open", message);
     }
     let has_websocket =
         ["mqtt-websocket", "mqtt-websocket-tls"].iter().any(|key| reader.layers.given(key).is_some());
     if !mqtt.origins.is_empty() && !has_websocket {
-        let words =
+        let message =
             "mqtt-websocket-origins: requires a WebSocket listener: set mqtt-websocket, such as 0.0.0.0:8083";
-        reader.mistake("mqtt-websocket-origins", words.to_owned());
+        reader.add_error("mqtt-websocket-origins", message.to_owned());
     }
     mqtt
 }
@@ -94,16 +97,16 @@ fn tls(reader: &mut Reader<'_>) -> Option<MqttTls> {
         .map(|name| (name, reader.one::<PathBuf>(name)));
     let given = ["mqtt-tls", "mqtt-websocket-tls"].into_iter().find(|key| reader.layers.given(key).is_some());
     let Some(given) = given else {
-        let useless = [&certificate, &key, &client_authorities].into_iter().find(|(_, path)| path.is_some());
-        if let Some((name, _)) = useless {
-            let words = format!("{name}: requires a TLS listener: set mqtt-tls, such as 0.0.0.0:8883");
-            reader.mistake(name, words);
+        let unused = [&certificate, &key, &client_authorities].into_iter().find(|(_, path)| path.is_some());
+        if let Some((name, _)) = unused {
+            let message = format!("{name}: requires a TLS listener: set mqtt-tls, such as 0.0.0.0:8883");
+            reader.add_error(name, message);
         }
         return None;
     };
     let mut needed = |(name, path): (&str, Option<PathBuf>), what: &str| {
         if path.is_none() {
-            reader.mistake(given, format!("{given}: TLS needs {what}: set {name}"));
+            reader.add_error(given, format!("{given}: TLS needs {what}: set {name}"));
         }
         path.unwrap_or_default()
     };
@@ -126,14 +129,14 @@ mod tests {
         for (name, value) in values {
             layers.set(key::find(name).unwrap(), vec![(*value).to_owned()], Origin::Flag);
         }
-        let mut reader = Reader { layers: &layers, mistakes: Vec::new() };
+        let mut reader = Reader { layers: &layers, errors: Vec::new() };
         let mqtt = read(&mut reader, role);
-        let mistakes: Vec<String> = reader.mistakes.iter().map(ToString::to_string).collect();
-        if mistakes.is_empty() { Ok(mqtt) } else { Err(mistakes.join("\n")) }
+        let errors: Vec<String> = reader.errors.iter().map(ToString::to_string).collect();
+        if errors.is_empty() { Ok(mqtt) } else { Err(errors.join("\n")) }
     }
 
     #[test]
-    fn no_client_is_let_in_unless_the_configuration_says_where() {
+    fn listeners_exist_only_if_configured() {
         let read = |values: &[(&str, &str)]| read_as(Role::Control, values);
         let none = read(&[]).unwrap();
         assert!(none.plain == Listen::default() && none.tls.is_none() && !none.is_open);
@@ -159,8 +162,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_is_told_with_its_key() {
-        for (values, words) in [
+    fn missing_settings_are_reported_with_their_key() {
+        for (values, message) in [
             (&[("mqtt-open", "true")][..], "set mqtt = \"127.0.0.1:1883\""),
             (&[("mqtt", "0.0.0.0:1883"), ("mqtt-open", "true")], "must use a loopback address"),
             (&[("mqtt-key", "k.pem")], "mqtt-key: requires a TLS listener: set mqtt-tls"),
@@ -184,8 +187,8 @@ mod tests {
             ),
             (&[("mqtt-websocket-origins", "a.example")], "mqtt-websocket-origins = \"a.example\": "),
         ] {
-            let mistakes = read_as(Role::Control, values).unwrap_err();
-            assert!(mistakes.contains(words), "{values:?}: {mistakes}");
+            let errors = read_as(Role::Control, values).unwrap_err();
+            assert!(errors.contains(message), "{values:?}: {errors}");
         }
         let worker = read_as(Role::Worker, &[("mqtt", "127.0.0.1:1883")]).unwrap_err();
         assert_eq!(worker, "flag: mqtt: only control nodes accept MQTT clients: set it on a control node");

@@ -24,7 +24,7 @@ const TABLES: &[(&str, &str)] = &[
 ];
 
 /// Splits a key's name into its table prefix and its name within that table.
-fn place(key: &Key) -> (&'static str, &'static str) {
+fn split_name(key: &Key) -> (&'static str, &'static str) {
     let inside = TABLES.iter().skip(1).find_map(|(table, _)| Some((*table, key.name.strip_prefix(table)?)));
     inside.unwrap_or(("", key.name))
 }
@@ -34,21 +34,21 @@ fn tables() -> String {
     for (table, title) in TABLES {
         write!(page, "\n### {title}\n\n| key | value | default | description |\n|---|---|---|---|\n")
             .unwrap();
-        for key in KEYS.iter().filter(|key| place(key).0 == *table) {
+        for key in KEYS.iter().filter(|key| split_name(key).0 == *table) {
             let value = match key.count {
                 Count::One => key.value.to_owned(),
                 Count::Many => format!("[{}, …]", key.value),
             };
             let default = key.default.map_or(String::new(), |default| format!("`{default}`"));
             let help = key.help.replace('|', "\\|");
-            writeln!(page, "| `{}` | {value} | {default} | {help} |", place(key).1).unwrap();
+            writeln!(page, "| `{}` | {value} | {default} | {help} |", split_name(key).1).unwrap();
         }
     }
     page + "\n"
 }
 
 #[test]
-fn the_page_lists_the_keys_of_the_help() {
+fn configuration_reference_matches_the_keys() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/configuration.md");
     let page = std::fs::read_to_string(&path).unwrap();
     let (before, rest) = page.split_once(BEGIN).expect("the page has the start marker");

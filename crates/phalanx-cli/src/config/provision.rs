@@ -29,46 +29,47 @@ pub(crate) struct Limits {
 }
 
 /// A sample of the suffix that is appended to the prefix, for validating the length of worker names.
-const NUMBER: &str = "-00000000";
+const SAMPLE_SUFFIX: &str = "-00000000";
 
 /// Reads the provisioning settings. Returns `None` if neither program is set, which is the default.
 pub(super) fn read(reader: &mut Reader<'_>, role: Role) -> Option<Provision> {
     let [start, stop]: [Option<PathBuf>; 2] =
         ["provision.start", "provision.stop"].map(|key| reader.one(key));
-    let (min, max) = (reader.must("provision.min", 0), reader.must("provision.max", 0));
+    let (min, max) = (reader.one_or("provision.min", 0), reader.one_or("provision.max", 0));
     let idle = reader.duration("provision.idle");
-    let prefix = reader.must("provision.prefix", String::new());
+    let prefix = reader.one_or("provision.prefix", String::new());
     let (start, stop) = match (start, stop) {
         (None, None) => return None,
         (Some(start), Some(stop)) => (start, stop),
         (start, _) => {
-            let (given, lacks) = if start.is_some() {
+            let (given, missing) = if start.is_some() {
                 ("provision.start", "provision.stop")
             } else {
                 ("provision.stop", "provision.start")
             };
-            reader.mistake(
+            reader.add_error(
                 given,
                 format!(
-                    "{given}: requires {lacks}, because provisioned workers must be both started and stopped"
+                    "{given}: requires {missing}, because provisioned workers must be both started and \
+                     stopped"
                 ),
             );
             return None;
         }
     };
     if role != Role::Control {
-        let words =
+        let message =
             "provision.start: only control nodes provision workers: set it on a control node".to_owned();
-        reader.mistake("provision.start", words);
+        reader.add_error("provision.start", message);
     }
     if min > max {
-        reader.mistake("provision.min", format!("provision.min: {min} is more than provision.max ({max})"));
+        reader.add_error("provision.min", format!("provision.min: {min} is more than provision.max ({max})"));
     }
-    if NodeId::new(&format!("{prefix}{NUMBER}")).is_err() {
-        let words = format!(
+    if NodeId::new(&format!("{prefix}{SAMPLE_SUFFIX}")).is_err() {
+        let message = format!(
             "provision.prefix = {prefix:?}: use 1 to 50 of the characters a-z, A-Z, 0-9, '.', '_' and '-'"
         );
-        reader.mistake("provision.prefix", words);
+        reader.add_error("provision.prefix", message);
     }
     Some(Provision { start, stop, prefix, limits: Limits { min, max, idle } })
 }
@@ -88,24 +89,24 @@ mod tests {
             layers.set(key::find(name).unwrap(), vec![(*value).to_owned()], Origin::Flag);
         }
         let settings = Settings::read(&layers, Some(Path::new("/run")));
-        settings.map(|settings| settings.provision).map_err(|mistakes| mistakes[0].to_string())
+        settings.map(|settings| settings.provision).map_err(|errors| errors[0].to_string())
     }
 
     #[test]
-    fn two_commands_are_enough_and_mistakes_say_what_is_missing() {
+    fn start_and_stop_are_sufficient_and_errors_name_the_problem() {
         assert_eq!(read(&[]), Ok(None));
         let both = [("provision.start", "/bin/a"), ("provision.stop", "/bin/b")];
         let provision = read(&both).unwrap().unwrap();
         let limits = Limits { min: 0, max: 10, idle: Duration::from_secs(600) };
         assert_eq!((provision.limits, provision.prefix.as_str()), (limits, "auto"));
         assert!(read(&both[..1]).unwrap_err().contains("requires provision.stop"));
-        for (key, value, words) in [
+        for (key, value, expected) in [
             ("role", "worker", "only control nodes"),
             ("provision.min", "11", "more than provision.max"),
             ("provision.prefix", "a/b", "use 1 to 50"),
         ] {
             let error = read(&[both[0], both[1], (key, value)]).unwrap_err();
-            assert!(error.contains(words), "{error}");
+            assert!(error.contains(expected), "{error}");
         }
     }
 }

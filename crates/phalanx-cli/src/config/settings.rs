@@ -14,12 +14,12 @@ use super::drivers::Drivers;
 use super::http::{self, Http};
 use super::labels::NodeLabels;
 use super::layers::{Layers, Origin};
-use super::log::{Form, Log};
+use super::log::{Log, LogFormat};
 use super::mqtt::{self, Mqtt};
 use super::provision::{self, Provision};
-use super::spelling::plain;
-use super::values::{AgentRole, Audit, Autoclean, SharedKey, Strategy, Told};
-use super::{Mistake, key};
+use super::syntax::normalize;
+use super::values::{Advertised, AgentRole, Audit, Autoclean, SharedKey, Strategy};
+use super::{ConfigError, key};
 
 /// A preset of protocol timings for a kind of network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,7 +45,7 @@ pub(crate) struct Settings {
     pub(crate) invitation_file: Option<PathBuf>,
     /// Whether only workers with their own certificate are admitted.
     pub(crate) refuses_shared_key: bool,
-    pub(crate) data_folder: Option<PathBuf>,
+    pub(crate) data_dir: Option<PathBuf>,
     pub(crate) expected_controls: usize,
     pub(crate) form_deadline: Duration,
     pub(crate) autoclean: Duration,
@@ -56,14 +56,14 @@ pub(crate) struct Settings {
     pub(crate) socket: PathBuf,
     pub(crate) probe: Option<SocketAddr>,
     /// Whether operator actions are refused if they cannot be written to the audit log.
-    pub(crate) audit_is_must: bool,
+    pub(crate) is_audit_required: bool,
     pub(crate) http: Option<Http>,
     pub(crate) mqtt: Mqtt,
     pub(crate) log: Log,
     pub(crate) drivers: Drivers,
     pub(crate) provision: Option<Provision>,
     /// Warnings about environment variables that are meant for client commands but override the file.
-    pub(crate) overruled: Vec<String>,
+    pub(crate) overrides: Vec<String>,
 }
 
 impl FromStr for Preset {
@@ -97,7 +97,7 @@ impl FromStr for ClusterName {
 /// Parses values from the configuration layers, and collects the errors.
 pub(super) struct Reader<'a> {
     pub(super) layers: &'a Layers,
-    pub(super) mistakes: Vec<Mistake>,
+    pub(super) errors: Vec<ConfigError>,
 }
 
 impl Reader<'_> {
@@ -106,12 +106,12 @@ impl Reader<'_> {
         let mut all = Vec::new();
         let kind = key::find(name).map_or("", |key| key.value);
         for value in &given.values {
-            let text = plain(kind, value, std::env::home_dir().as_deref());
+            let text = normalize(kind, value, std::env::home_dir().as_deref());
             match text.and_then(|text| value_of(&text)) {
                 Ok(value) => all.push(value),
                 Err(error) => {
-                    let words = format!("{name} = {value:?}: {error}");
-                    self.mistakes.push(Mistake { place: given.from.to_string(), words });
+                    let message = format!("{name} = {value:?}: {error}");
+                    self.errors.push(ConfigError { source: given.origin.to_string(), message });
                 }
             }
         }
@@ -122,14 +122,15 @@ impl Reader<'_> {
         self.all(name).pop()
     }
 
-    pub(super) fn must<T: FromStr<Err: fmt::Display + 'static>>(&mut self, name: &str, instead: T) -> T {
-        self.one(name).unwrap_or(instead)
+    pub(super) fn one_or<T: FromStr<Err: fmt::Display + 'static>>(&mut self, name: &str, fallback: T) -> T {
+        self.one(name).unwrap_or(fallback)
     }
 
     /// Records an error for a key whose value is valid on its own, but conflicts with other settings.
-    pub(super) fn mistake(&mut self, key: &str, words: String) {
-        let place = self.layers.given(key).map_or("configuration".to_owned(), |given| given.from.to_string());
-        self.mistakes.push(Mistake { place, words });
+    pub(super) fn add_error(&mut self, key: &str, message: String) {
+        let source =
+            self.layers.given(key).map_or("configuration".to_owned(), |given| given.origin.to_string());
+        self.errors.push(ConfigError { source, message });
     }
 
     pub(super) fn duration(&mut self, name: &str) -> Duration {
@@ -142,36 +143,37 @@ impl Settings {
     ///
     /// # Errors
     /// Returns all errors in the configuration, not just the first.
-    pub(crate) fn read(layers: &Layers, runtime_folder: Option<&Path>) -> Result<Self, Vec<Mistake>> {
-        let mut reader = Reader { layers, mistakes: Vec::new() };
+    pub(crate) fn read(layers: &Layers, runtime_dir: Option<&Path>) -> Result<Self, Vec<ConfigError>> {
+        let mut reader = Reader { layers, errors: Vec::new() };
         if layers.given("cluster").is_none() {
-            let words = "cluster is not set: specify the name of the node's cluster".to_owned();
-            reader.mistakes.push(Mistake { place: "configuration".to_owned(), words });
+            let message = "cluster is not set: specify the name of the node's cluster".to_owned();
+            reader.errors.push(ConfigError { source: "configuration".to_owned(), message });
         }
-        let cluster = reader.must("cluster", ClusterName(String::new())).0;
-        let socket = reader.one("socket").unwrap_or_else(|| default_socket(runtime_folder, &cluster));
-        let secret_file_is_flag = layers.given("secret-file").is_some_and(|given| given.from == Origin::Flag);
-        let data_folder: Option<PathBuf> = reader.one("data-dir");
-        let drivers = Drivers::read(&mut reader, data_folder.as_deref());
-        let role = reader.must("role", AgentRole(Role::Control)).0;
-        let audit_is_must = reader.must("audit", Audit { is_must: false }).is_must;
-        if audit_is_must && data_folder.is_none() {
-            reader.mistake(
+        let cluster = reader.one_or("cluster", ClusterName(String::new())).0;
+        let socket = reader.one("socket").unwrap_or_else(|| default_socket(runtime_dir, &cluster));
+        let secret_file_is_flag =
+            layers.given("secret-file").is_some_and(|given| given.origin == Origin::Flag);
+        let data_dir: Option<PathBuf> = reader.one("data-dir");
+        let drivers = Drivers::read(&mut reader, data_dir.as_deref());
+        let role = reader.one_or("role", AgentRole(Role::Control)).0;
+        let is_audit_required = reader.one_or("audit", Audit { is_required: false }).is_required;
+        if is_audit_required && data_dir.is_none() {
+            reader.add_error(
                 "audit",
                 "audit = \"must\" needs a directory for the audit log: set data-dir".to_owned(),
             );
         }
-        if layers.given("invitation-file").is_some() && data_folder.is_none() {
-            let words =
+        if layers.given("invitation-file").is_some() && data_dir.is_none() {
+            let message =
                 "an invitation can be used only once: set data-dir, where the worker stores its certificate";
-            reader.mistake("invitation-file", words.to_owned());
+            reader.add_error("invitation-file", message.to_owned());
         }
         let settings = Self {
-            overruled: layers.overruled().map(str::to_owned).collect(),
+            overrides: layers.overrides().map(str::to_owned).collect(),
             socket,
-            audit_is_must,
+            is_audit_required,
             drivers,
-            data_folder,
+            data_dir,
             cluster,
             role,
             http: http::read(&mut reader, role),
@@ -179,27 +181,27 @@ impl Settings {
             provision: provision::read(&mut reader, role),
             node: reader.one("node"),
             listen: reader.one("listen"),
-            advertise: reader.all::<Told>("advertise").into_iter().map(|address| address.0).collect(),
+            advertise: reader.all::<Advertised>("advertise").into_iter().map(|address| address.0).collect(),
             discover: reader.all::<Strategy>("discover").into_iter().map(|strategy| strategy.0).collect(),
             secret_file: reader.one("secret-file"),
             secret_file_is_flag,
             worker_credential_file: reader.one("worker-credential-file"),
             invitation_file: reader.one("invitation-file"),
-            refuses_shared_key: reader.must("worker-key", SharedKey { is_refused: false }).is_refused,
-            expected_controls: reader.must("expected-controls", 1),
+            refuses_shared_key: reader.one_or("worker-key", SharedKey { is_refused: false }).is_refused,
+            expected_controls: reader.one_or("expected-controls", 1),
             form_deadline: reader.duration("form-deadline"),
-            autoclean: reader.must("autoclean", Autoclean::default()).0,
-            zone: reader.must("zone", String::new()),
-            weight: reader.must("weight", 1),
-            labels: reader.must("labels", NodeLabels::default()).0,
-            preset: reader.must("preset", Preset::Lan),
+            autoclean: reader.one_or("autoclean", Autoclean::default()).0,
+            zone: reader.one_or("zone", String::new()),
+            weight: reader.one_or("weight", 1),
+            labels: reader.one_or("labels", NodeLabels::default()).0,
+            preset: reader.one_or("preset", Preset::Lan),
             probe: reader.one("probe"),
             log: Log {
-                filter: reader.must("log", String::new()),
-                is_json: reader.must("log-format", Form::default()).is_json,
+                filter: reader.one_or("log", String::new()),
+                is_json: reader.one_or("log-format", LogFormat::default()).is_json,
             },
         };
-        if reader.mistakes.is_empty() { Ok(settings) } else { Err(reader.mistakes) }
+        if reader.errors.is_empty() { Ok(settings) } else { Err(reader.errors) }
     }
 }
 
@@ -208,7 +210,7 @@ mod tests {
     use super::super::key;
     use super::*;
 
-    fn read(values: &[(&str, &str)]) -> Result<Settings, Vec<Mistake>> {
+    fn read(values: &[(&str, &str)]) -> Result<Settings, Vec<ConfigError>> {
         let mut layers = Layers::defaults();
         for (name, value) in values {
             let values = value.split_whitespace().map(str::to_owned).collect();
@@ -218,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn the_name_of_the_cluster_is_enough() {
+    fn cluster_name_is_sufficient() {
         let settings = read(&[("cluster", "media")]).unwrap();
         assert_eq!((settings.role, settings.preset), (Role::Control, Preset::Lan));
         assert_eq!(settings.socket, Path::new("/run/user/7/phalanx/media.sock"));
@@ -227,13 +229,13 @@ mod tests {
             (settings.expected_controls, settings.weight, settings.log.filter.as_str()),
             (1, 1, "info")
         );
-        assert_eq!((settings.listen, settings.data_folder), (None, None));
-        let mistakes = read(&[]).unwrap_err();
-        assert!(mistakes[0].to_string().contains("cluster is not set"), "{}", mistakes[0]);
+        assert_eq!((settings.listen, settings.data_dir), (None, None));
+        let errors = read(&[]).unwrap_err();
+        assert!(errors[0].to_string().contains("cluster is not set"), "{}", errors[0]);
     }
 
     #[test]
-    fn every_mistake_is_told_with_its_key() {
+    fn every_error_names_its_key() {
         let wrong = [
             ("cluster", "a/b"),
             ("role", "operator"),
@@ -252,13 +254,13 @@ mod tests {
             ("log-format", "xml"),
             ("worker-key", "no"),
         ];
-        let mistakes = read(&wrong).unwrap_err();
+        let errors = read(&wrong).unwrap_err();
         for (name, value) in wrong {
-            let told =
-                mistakes.iter().any(|mistake| mistake.words.starts_with(&format!("{name} = {value:?}: ")));
-            assert!(told, "{name}: {mistakes:?}");
+            let is_reported =
+                errors.iter().any(|error| error.message.starts_with(&format!("{name} = {value:?}: ")));
+            assert!(is_reported, "{name}: {errors:?}");
         }
-        assert_eq!(mistakes.len(), wrong.len());
+        assert_eq!(errors.len(), wrong.len());
     }
 
     #[test]
@@ -296,7 +298,7 @@ mod tests {
 
     #[cfg(feature = "docker")]
     #[test]
-    fn containers_are_of_the_images_that_the_configuration_names() {
+    fn docker_settings_are_read_and_require_a_node_name() {
         let given = [
             ("cluster", "m"),
             ("node", "w"),
@@ -306,7 +308,7 @@ mod tests {
             ("drivers.docker.volumes-read-write", "cache"),
         ];
         let docker = read(&given).unwrap().drivers.docker.unwrap();
-        assert_eq!((docker.images.len(), docker.folders.len(), docker.volumes.len()), (2, 2, 1));
+        assert_eq!((docker.images.len(), docker.directories.len(), docker.volumes.len()), (2, 2, 1));
         assert_eq!(docker.ports.unwrap().ports, 8_000..=8_010);
         assert_eq!(docker.socket, Path::new("/var/run/docker.sock"));
         assert_eq!((docker.processes_max, docker.containers_max, docker.kept_max), (1_024, 16, 0));
@@ -318,7 +320,7 @@ mod tests {
 
     #[cfg(feature = "wasm")]
     #[test]
-    fn code_is_shipped_by_whom_the_configuration_names() {
+    fn wasm_settings_are_read() {
         let signer = format!("build={}", "0a".repeat(32));
         let given = [
             ("cluster", "m"),
@@ -328,20 +330,20 @@ mod tests {
         ];
         let wasm = read(&given).unwrap().drivers.wasm.unwrap();
         assert_eq!((wasm.signers[0].0.as_str(), wasm.grants.len()), ("build", 2));
-        assert_eq!((wasm.folder, wasm.memory_bytes_max), (Some("/d/modules".into()), 16 << 20));
+        assert_eq!((wasm.directory, wasm.memory_bytes_max), (Some("/d/modules".into()), 16 << 20));
         assert_eq!((wasm.turn_time.as_millis(), wasm.task_time.as_secs()), (500, 3_600));
     }
 
     #[test]
-    fn what_drivers_lack_is_told() {
-        let words = |values: &[(&str, &str)]| {
-            let mistakes = read(values).unwrap_err();
-            mistakes.iter().map(|mistake| mistake.words.clone()).collect::<Vec<_>>().join("\n")
+    fn invalid_driver_settings_are_reported() {
+        let message = |values: &[(&str, &str)]| {
+            let errors = read(values).unwrap_err();
+            errors.iter().map(|error| error.message.clone()).collect::<Vec<_>>().join("\n")
         };
-        let programs = words(&[("cluster", "m"), ("drivers.process.programs", "true")]);
+        let programs = message(&[("cluster", "m"), ("drivers.process.programs", "true")]);
         assert!(programs.contains("drivers.process.roots") && programs.contains("data-dir"), "{programs}");
         let twice = [("cluster", "m"), ("drivers.files.read", "a=/a"), ("drivers.files.write", "a=/b")];
-        assert!(words(&twice).contains("\"a\" is defined twice"));
+        assert!(message(&twice).contains("\"a\" is defined twice"));
         let wrong = [
             ("cluster", "m"),
             ("drivers.kv.enabled", "maybe"),
@@ -360,9 +362,9 @@ mod tests {
             ("drivers.wasm.grants", "files"),
             ("drivers.wasm.turn-time", "soon"),
         ];
-        let told = words(&wrong);
+        let reported = message(&wrong);
         for (name, value) in &wrong[1..] {
-            assert!(told.contains(&format!("{name} = {value:?}: ")), "{name}: {told}");
+            assert!(reported.contains(&format!("{name} = {value:?}: ")), "{name}: {reported}");
         }
     }
 

@@ -8,15 +8,15 @@ use phalanx_operator::forms::{TimeSpan, TimeSpanError};
 
 /// The parsed value of `audit`: whether an action that cannot be logged is refused.
 pub(super) struct Audit {
-    pub(super) is_must: bool,
+    pub(super) is_required: bool,
 }
 
 impl FromStr for Audit {
     type Err = &'static str;
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         match text {
-            "log" => Ok(Self { is_must: false }),
-            "must" => Ok(Self { is_must: true }),
+            "log" => Ok(Self { is_required: false }),
+            "must" => Ok(Self { is_required: true }),
             _ => Err("unknown mode: use log or must"),
         }
     }
@@ -86,9 +86,9 @@ impl FromStr for Strategy {
 }
 
 /// An address that is advertised to other nodes.
-pub(super) struct Told(pub(super) Address);
+pub(super) struct Advertised(pub(super) Address);
 
-impl FromStr for Told {
+impl FromStr for Advertised {
     type Err = String;
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let address: Address = text.parse().map_err(|error| format!("{error}"))?;
@@ -109,17 +109,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_of_docker_finds_others_and_is_not_told_to_them() {
+    fn underscore_is_allowed_in_discovery_but_not_in_advertised_addresses() {
         assert!("phalanx://stack_control:7000".parse::<Strategy>().is_ok());
-        assert!("control-1:7000".parse::<Told>().is_ok());
-        assert!("stack_control:7000".parse::<Told>().err().unwrap().contains("underscore"));
+        assert!("control-1:7000".parse::<Advertised>().is_ok());
+        assert!("stack_control:7000".parse::<Advertised>().err().unwrap().contains("underscore"));
     }
 
     #[test]
-    fn what_is_down_is_removed_after_a_time_that_can_be() {
+    fn autoclean_must_be_within_bounds() {
         assert_eq!("1D".parse::<Autoclean>().unwrap().0.as_secs(), 86_400);
-        for (wrong, told) in [("0s", "above zero"), ("2 years", "at most a year"), ("5M", "5m for minutes")] {
-            assert!(wrong.parse::<Autoclean>().err().unwrap().contains(told), "{wrong}");
+        for (wrong, expected) in
+            [("0s", "above zero"), ("2 years", "at most a year"), ("5M", "5m for minutes")]
+        {
+            assert!(wrong.parse::<Autoclean>().err().unwrap().contains(expected), "{wrong}");
         }
     }
 }

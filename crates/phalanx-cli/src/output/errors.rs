@@ -26,19 +26,19 @@ use tracing::Level;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 
-use super::{events, visible};
+use super::{escape, events};
 use crate::arguments::Arguments;
 
 /// Capacity of the log buffer: several thousand lines, which is more than a node logs in a minute of
 /// failures.
-const WAITING_BYTES_MAX: usize = 1 << 20;
+const BUFFER_BYTES_MAX: usize = 1 << 20;
 
 /// Timeout for flushing the log buffer when the process exits.
-const END_MAX: Duration = Duration::from_secs(1);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Backoff after a write returns `WouldBlock`, which happens if another program has made the terminal or pipe
 /// non-blocking.
-const FULL_PAUSE: Duration = Duration::from_millis(10);
+const WOULD_BLOCK_BACKOFF: Duration = Duration::from_millis(10);
 
 /// The escape sequence that moves the cursor to the start of the line and clears the line.
 const CLEAR_LINE: &str = "\r\u{1b}[K";
@@ -47,7 +47,7 @@ const CLEAR_LINE: &str = "\r\u{1b}[K";
 static LOG: OnceLock<Log> = OnceLock::new();
 
 /// Prints a line to standard error like `eprintln!`, but does not panic if the write fails.
-macro_rules! say {
+macro_rules! errln {
     ($($arguments:tt)*) => {
         $crate::output::errors::write(format_args!("{}\n", format_args!($($arguments)*)))
     };
@@ -55,33 +55,33 @@ macro_rules! say {
 
 /// Writes text to standard error, with terminal control characters escaped. Write errors are ignored.
 pub(crate) fn write(text: fmt::Arguments<'_>) {
-    write_shown(&visible::text(&text.to_string()));
+    write_escaped(&escape::text(&text.to_string()));
 }
 
 /// Prints a progress message. On a terminal it replaces the previous one, and elsewhere it gets its own line.
-pub(crate) fn say_progress(words: &str, is_last: bool) {
-    let words = visible::line(words);
+pub(crate) fn print_progress(message: &str, is_last: bool) {
+    let message = escape::line(message);
     match io::stderr().is_terminal() {
-        true => write_shown(&format!("{CLEAR_LINE}{words}{}", if is_last { "\n" } else { "" })),
-        false => write_shown(&format!("{words}\n")),
+        true => write_escaped(&format!("{CLEAR_LINE}{message}{}", if is_last { "\n" } else { "" })),
+        false => write_escaped(&format!("{message}\n")),
     }
 }
 
 /// Prints clap's error for an invalid command line, or the help or version text that was requested.
-pub(crate) fn say_refusal(error: &clap::Error) {
+pub(crate) fn print_usage_error(error: &clap::Error) {
     // Clap's colors cannot be distinguished from escape sequences in the arguments that it quotes, so print
     // without colors if there are any.
     let plain = Arguments::command().styles(Styles::plain()).try_get_matches().err();
     let plain = plain.map(|error| error.render().ansi().to_string()).unwrap_or_default();
-    match visible::text(&plain) {
-        Cow::Owned(shown) if error.use_stderr() => write_shown(&shown),
+    match escape::text(&plain) {
+        Cow::Owned(shown) if error.use_stderr() => write_escaped(&shown),
         // If this write fails too, the exit code still reports the error.
         _ => _ = error.print(),
     }
 }
 
 /// Writes text that is already escaped to standard error, or to the agent's log.
-fn write_shown(text: &str) {
+fn write_escaped(text: &str) {
     // Use a single write, so that lines from different processes do not interleave.
     match LOG.get() {
         Some(log) if log.0.is_json => {
@@ -98,7 +98,7 @@ fn write_shown(text: &str) {
 ///
 /// # Errors
 /// Fails if standard error cannot be duplicated or the writer thread cannot be spawned.
-pub(crate) fn begin_log(is_json: bool) -> io::Result<Log> {
+pub(crate) fn start_log(is_json: bool) -> io::Result<Log> {
     if let Some(log) = LOG.get() {
         return Ok(log.clone());
     }
@@ -109,12 +109,12 @@ pub(crate) fn begin_log(is_json: bool) -> io::Result<Log> {
 }
 
 /// Flushes the log when it is dropped at exit, including during a panic, because the last lines matter most.
-pub(crate) struct LastWords;
+pub(crate) struct FlushGuard;
 
-impl Drop for LastWords {
+impl Drop for FlushGuard {
     fn drop(&mut self) {
         if let Some(log) = LOG.get() {
-            log.0.wait_until_written(END_MAX);
+            log.0.wait_until_written(FLUSH_TIMEOUT);
         }
     }
 }
@@ -124,13 +124,13 @@ impl Drop for LastWords {
 pub(crate) struct Log(Arc<Shared>);
 
 struct Shared {
-    waiting: Mutex<Waiting>,
+    buffer: Mutex<Buffer>,
     has_changed: Condvar,
     is_json: bool,
 }
 
 #[derive(Default)]
-struct Waiting {
+struct Buffer {
     text: Vec<u8>,
     /// The number of lines that were dropped after `text` because the buffer was full.
     lost: u64,
@@ -139,7 +139,7 @@ struct Waiting {
 
 impl Log {
     fn start(out: impl Write + Send + 'static, is_json: bool) -> io::Result<Self> {
-        let shared = Arc::new(Shared { waiting: Mutex::default(), has_changed: Condvar::new(), is_json });
+        let shared = Arc::new(Shared { buffer: Mutex::default(), has_changed: Condvar::new(), is_json });
         let own = shared.clone();
         thread::Builder::new().name("phalanx-log".into()).spawn(move || own.write_to(out))?;
         Ok(Self(shared))
@@ -151,7 +151,7 @@ impl Write for Log {
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(event);
         let shown =
-            if self.0.is_json { visible::json(text.into_owned()).into() } else { visible::event(&text) };
+            if self.0.is_json { escape::json(text.into_owned()).into() } else { escape::event(&text) };
         self.0.push(shown.as_bytes());
         Ok(event.len())
     }
@@ -162,39 +162,37 @@ impl Write for Log {
 }
 
 impl Shared {
-    fn waiting(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    fn buffer(&self) -> MutexGuard<'_, Buffer> {
+        self.buffer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn push(&self, line: &[u8]) {
-        let mut waiting = self.waiting();
+        let mut buffer = self.buffer();
         // After one line is dropped, drop all further lines until the count has been reported in their place.
-        if waiting.lost == 0 && waiting.text.len() + line.len() <= WAITING_BYTES_MAX {
-            waiting.text.extend_from_slice(line);
+        if buffer.lost == 0 && buffer.text.len() + line.len() <= BUFFER_BYTES_MAX {
+            buffer.text.extend_from_slice(line);
         } else {
-            waiting.lost += 1;
+            buffer.lost += 1;
         }
-        drop(waiting);
+        drop(buffer);
         self.has_changed.notify_all();
     }
 
     fn wait_until_written(&self, limit: Duration) {
-        let is_left =
-            |waiting: &mut Waiting| waiting.is_writing || waiting.lost > 0 || !waiting.text.is_empty();
+        let is_left = |buffer: &mut Buffer| buffer.is_writing || buffer.lost > 0 || !buffer.text.is_empty();
         // The process is exiting, so a timeout needs no handling.
-        drop(self.has_changed.wait_timeout_while(self.waiting(), limit, is_left));
+        drop(self.has_changed.wait_timeout_while(self.buffer(), limit, is_left));
     }
 
     /// Waits for buffered text and takes it. Also returns the number of lines that were dropped after it.
     fn take(&self) -> (Vec<u8>, u64) {
-        let mut waiting = self.waiting();
-        waiting.is_writing = false;
+        let mut buffer = self.buffer();
+        buffer.is_writing = false;
         self.has_changed.notify_all();
-        let is_idle = |waiting: &mut Waiting| waiting.lost == 0 && waiting.text.is_empty();
-        let mut waiting =
-            self.has_changed.wait_while(waiting, is_idle).unwrap_or_else(PoisonError::into_inner);
-        waiting.is_writing = true;
-        (std::mem::take(&mut waiting.text), std::mem::take(&mut waiting.lost))
+        let is_idle = |buffer: &mut Buffer| buffer.lost == 0 && buffer.text.is_empty();
+        let mut buffer = self.has_changed.wait_while(buffer, is_idle).unwrap_or_else(PoisonError::into_inner);
+        buffer.is_writing = true;
+        (std::mem::take(&mut buffer.text), std::mem::take(&mut buffer.lost))
     }
 
     fn write_to(&self, mut out: impl Write) {
@@ -217,17 +215,17 @@ impl Shared {
         if *missing == 0 {
             return Ok(());
         }
-        let words = format!(
+        let message = format!(
             "{} dropped here: the log's reader was too slow or disconnected, or the disk was full",
             super::plural(*missing, "line")
         );
         let line = if self.is_json {
-            events::line(Level::WARN, &words)
+            events::line(Level::WARN, &message)
         } else {
             let mut time = String::new();
             // If formatting the time fails, write the line without it.
             let _ = SystemTime.format_time(&mut Writer::new(&mut time));
-            format!("{time}  WARN phalanx::log: {words}\n")
+            format!("{time}  WARN phalanx::log: {message}\n")
         };
         let (_, written) = write_all(out, line.as_bytes());
         written?;
@@ -262,7 +260,7 @@ fn write_all(out: &mut impl Write, bytes: &[u8]) -> (usize, io::Result<()>) {
             Ok(0) => return (done, Err(ErrorKind::WriteZero.into())),
             Ok(written) => done += written,
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
-            Err(error) if error.kind() == ErrorKind::WouldBlock => thread::sleep(FULL_PAUSE),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => thread::sleep(WOULD_BLOCK_BACKOFF),
             Err(error) => return (done, Err(error)),
         }
     }
@@ -276,7 +274,7 @@ mod tests {
     use super::*;
 
     /// A timeout far longer than any of these tests takes.
-    const PATIENCE: Duration = Duration::from_secs(30);
+    const TIMEOUT: Duration = Duration::from_secs(30);
 
     fn lines(reader: PipeReader) -> impl Iterator<Item = String> {
         BufReader::new(reader).lines().map(|line| line.unwrap())
@@ -288,11 +286,11 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_that_is_stuck_blocks_nobody_and_hears_what_it_has_missed() {
+    fn stuck_reader_does_not_block_and_dropped_lines_are_counted() {
         let (reader, writer) = pipe().unwrap();
         let mut log = Log::start(writer, false).unwrap();
         // Several times the combined capacity of the pipe, the write in progress and the buffer.
-        let count = 4 * WAITING_BYTES_MAX / 1_024;
+        let count = 4 * BUFFER_BYTES_MAX / 1_024;
         for number in 0..count {
             log.write_all(&long(number)).unwrap();
         }
@@ -332,16 +330,16 @@ mod tests {
     }
 
     #[test]
-    fn what_a_full_disk_did_not_take_is_told_when_it_does_again() {
+    fn lines_dropped_on_a_full_disk_are_reported_after_it_recovers() {
         let (is_full, file) = (Arc::new(Mutex::new(true)), Arc::default());
         let mut log = Log::start(Disk { is_full: is_full.clone(), file: Arc::clone(&file) }, false).unwrap();
         log.write_all(b"one\ntwo\n").unwrap();
-        log.0.wait_until_written(PATIENCE);
+        log.0.wait_until_written(TIMEOUT);
         log.write_all(b"three\n").unwrap();
-        log.0.wait_until_written(PATIENCE);
+        log.0.wait_until_written(TIMEOUT);
         *is_full.lock().unwrap() = false;
         log.write_all(b"four\n").unwrap();
-        log.0.wait_until_written(PATIENCE);
+        log.0.wait_until_written(TIMEOUT);
         let text = String::from_utf8(file.lock().unwrap().clone()).unwrap();
         let lines: Vec<&str> = text.lines().collect();
         assert!(lines.len() == 2 && lines[0].contains(" 3 lines dropped here"), "{text}");

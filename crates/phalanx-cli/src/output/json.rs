@@ -11,9 +11,9 @@ use crate::exit::Failure;
 
 /// Prints the result of a successful change if the output format is JSON. Table output prints nothing on
 /// success.
-pub(crate) fn done(format: Format, form: &Value) -> Result<(), Failure> {
+pub(crate) fn done(format: Format, view: &Value) -> Result<(), Failure> {
     match format {
-        Format::Json => print_json(form),
+        Format::Json => print_json(view),
         Format::Table => Ok(()),
     }
 }

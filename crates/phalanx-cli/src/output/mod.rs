@@ -6,14 +6,14 @@
 
 #[macro_use]
 pub(crate) mod errors;
-pub(crate) mod ending;
+pub(crate) mod escape;
 pub(crate) mod events;
 pub(crate) mod json;
 mod raw;
 #[cfg(test)]
 pub(crate) mod samples;
 mod table;
-pub(crate) mod visible;
+pub(crate) mod task;
 
 use std::io::{self, ErrorKind, IsTerminal, Write};
 
@@ -57,18 +57,18 @@ const HOME: &str = "\u{1b}[H\u{1b}[J";
 /// Writes escaped text to standard output. A closed pipe, for example after `head`, is ignored: it affects
 /// neither the command nor its exit code.
 pub(crate) fn print(text: &str) -> Result<(), Failure> {
-    unless_gone(write_out(&visible::text(text)))
+    ignore_broken_pipe(write_out(&escape::text(text)))
 }
 
 /// Writes trusted text that the CLI generated, such as a completion script, without escaping it.
-pub(crate) fn print_own(text: &str) -> Result<(), Failure> {
-    unless_gone(write_out(text))
+pub(crate) fn print_unescaped(text: &str) -> Result<(), Failure> {
+    ignore_broken_pipe(write_out(text))
 }
 
 /// Writes escaped text that is part of a possibly endless stream. Exits the process if the output pipe is
 /// closed.
 pub(crate) fn print_while_read(text: &str) -> Result<(), Failure> {
-    end_if_gone(write_out(&visible::text(text)))
+    exit_on_broken_pipe(write_out(&escape::text(text)))
 }
 
 /// Writes a binary value, and ignores a closed pipe as [`print`] does. A terminal gets a trailing newline,
@@ -77,39 +77,39 @@ pub(crate) fn print_while_read(text: &str) -> Result<(), Failure> {
 pub(crate) fn print_value(value: &[u8], raw: RawArguments) -> Result<(), Failure> {
     let mut output = RawOutput::new(raw.raw);
     let end: &[u8] = if io::stdout().is_terminal() && !value.ends_with(b"\n") { b"\n" } else { b"" };
-    unless_gone(output.write_out(&[value, end].concat()))
+    ignore_broken_pipe(output.write_out(&[value, end].concat()))
 }
 
 /// Writes a pretty-printed JSON value.
 pub(crate) fn print_json(value: &Value) -> Result<(), Failure> {
-    unless_gone(write_out(&format!("{}\n", json_text(value))))
+    ignore_broken_pipe(write_out(&format!("{}\n", json_text(value))))
 }
 
 /// Writes a JSON value as one line.
 pub(crate) fn print_json_line(value: &Value) -> Result<(), Failure> {
-    unless_gone(write_out(&json_line(value)))
+    ignore_broken_pipe(write_out(&json_line(value)))
 }
 
 /// Writes a JSON value as one line. Exits the process if the output pipe is closed, as [`print_while_read`]
 /// does.
 pub(crate) fn print_json_while_read(value: &Value) -> Result<(), Failure> {
-    end_if_gone(write_out(&json_line(value)))
+    exit_on_broken_pipe(write_out(&json_line(value)))
 }
 
 /// Writes a batch of serialized JSON lines. Exits the process if the output pipe is closed, as
 /// [`print_while_read`] does.
 pub(crate) fn print_json_lines_while_read(lines: String) -> Result<(), Failure> {
-    end_if_gone(write_out(&visible::json(lines)))
+    exit_on_broken_pipe(write_out(&escape::json(lines)))
 }
 
 /// Pretty-prints a JSON value, with terminal control characters escaped.
 pub(crate) fn json_text(value: &Value) -> String {
-    visible::json(format!("{value:#}"))
+    escape::json(format!("{value:#}"))
 }
 
 /// Formats a JSON value as one line, with terminal control characters escaped.
 pub(crate) fn json_line(value: &Value) -> String {
-    visible::json(format!("{value}\n"))
+    escape::json(format!("{value}\n"))
 }
 
 /// Formats a count followed by a noun whose plural ends in `s`, such as `1 object` or `2 objects`.
@@ -153,7 +153,7 @@ pub(crate) fn attempt_name(tag: impl std::fmt::Display) -> String {
 
 /// Returns the width of the terminal on standard output. Returns `None` for files and pipes, which get
 /// untruncated tables.
-pub(crate) fn room() -> Option<usize> {
+pub(crate) fn terminal_width() -> Option<usize> {
     let output = io::stdout();
     let size = output.is_terminal().then(|| tcgetwinsize(&output).ok()).flatten()?;
     // Some terminals report a width of 0.
@@ -162,28 +162,28 @@ pub(crate) fn room() -> Option<usize> {
 
 /// Writes a table, with a bold header if color is enabled.
 pub(crate) fn print_table(table: &Table) -> Result<(), Failure> {
-    unless_gone(write_out(&table.render_in(room(), may_colour(&io::stdout()))))
+    ignore_broken_pipe(write_out(&table.render_in(terminal_width(), may_colour(&io::stdout()))))
 }
 
 /// Writes a title and a table, and clears the screen first if `is_live` is set. Exits the process if the
 /// output pipe is closed.
 pub(crate) fn print_page(title: &str, table: &Table, is_live: bool) -> Result<(), Failure> {
     let home = if is_live { HOME } else { "" };
-    end_if_gone(write_out(&format!(
+    exit_on_broken_pipe(write_out(&format!(
         "{home}{}{}",
-        visible::text(title),
-        table.render_in(room(), may_colour(&io::stdout()))
+        escape::text(title),
+        table.render_in(terminal_width(), may_colour(&io::stdout()))
     )))
 }
 
-fn unless_gone(written: io::Result<()>) -> Result<(), Failure> {
+fn ignore_broken_pipe(written: io::Result<()>) -> Result<(), Failure> {
     match written {
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
         written => Ok(written?),
     }
 }
 
-fn end_if_gone(written: io::Result<()>) -> Result<(), Failure> {
+fn exit_on_broken_pipe(written: io::Result<()>) -> Result<(), Failure> {
     match written {
         Err(error) if error.kind() == ErrorKind::BrokenPipe => std::process::exit(0),
         written => Ok(written?),

@@ -3,8 +3,8 @@
 
 use std::io::{self, IsTerminal, Write};
 
-use super::end_if_gone;
-use super::visible::{self, Pieces};
+use super::escape::{self, StreamEscaper};
+use super::exit_on_broken_pipe;
 use crate::exit::Failure;
 
 /// The option that disables escaping on a terminal
@@ -21,24 +21,24 @@ pub(crate) struct RawArguments {
 /// line.
 pub(crate) fn print_line_while_read(line: &[u8], raw: RawArguments) -> Result<(), Failure> {
     let is_exact = raw.raw || !io::stdout().is_terminal();
-    let mut shown = if is_exact { line.to_vec() } else { visible::bytes(line).into_bytes() };
+    let mut shown = if is_exact { line.to_vec() } else { escape::bytes(line).into_bytes() };
     shown.push(b'\n');
-    end_if_gone(write(io::stdout().lock(), None, &shown))
+    exit_on_broken_pipe(write(io::stdout().lock(), None, &shown))
 }
 
 /// Writes untrusted bytes to standard output and standard error.
 #[derive(Debug)]
 pub(crate) struct RawOutput {
     /// The escaper for standard output. `None` if bytes are written unchanged.
-    out: Option<Pieces>,
-    err: Option<Pieces>,
+    out: Option<StreamEscaper>,
+    err: Option<StreamEscaper>,
 }
 
 impl RawOutput {
     /// Creates a writer. If `is_raw` is set, a terminal also gets the bytes unescaped.
     pub(crate) fn new(is_raw: bool) -> Self {
-        let pieces = |is_terminal: bool| (is_terminal && !is_raw).then(Pieces::default);
-        Self { out: pieces(io::stdout().is_terminal()), err: pieces(io::stderr().is_terminal()) }
+        let escaper = |is_terminal: bool| (is_terminal && !is_raw).then(StreamEscaper::default);
+        Self { out: escaper(io::stdout().is_terminal()), err: escaper(io::stderr().is_terminal()) }
     }
 
     pub(crate) fn write_out(&mut self, bytes: &[u8]) -> io::Result<()> {
@@ -55,16 +55,18 @@ impl RawOutput {
 
     /// Writes the bytes that were held back because they could have continued in the next chunk.
     pub(crate) fn end(&mut self) -> io::Result<()> {
-        let rest = |pieces: &mut Option<Pieces>| pieces.as_mut().map(Pieces::end).unwrap_or_default();
+        let rest = |escaper: &mut Option<StreamEscaper>| {
+            escaper.as_mut().map(StreamEscaper::end).unwrap_or_default()
+        };
         let (out, err) = (rest(&mut self.out), rest(&mut self.err));
         write(io::stdout().lock(), None, out.as_bytes())?;
         write(io::stderr().lock(), None, err.as_bytes())
     }
 }
 
-fn write(mut to: impl Write, pieces: Option<&mut Pieces>, bytes: &[u8]) -> io::Result<()> {
-    match pieces {
-        Some(pieces) => to.write_all(pieces.next(bytes).as_bytes())?,
+fn write(mut to: impl Write, escaper: Option<&mut StreamEscaper>, bytes: &[u8]) -> io::Result<()> {
+    match escaper {
+        Some(escaper) => to.write_all(escaper.next(bytes).as_bytes())?,
         None => to.write_all(bytes)?,
     }
     to.flush()

@@ -120,7 +120,7 @@ pub(crate) fn worker_status() -> Status {
     status(Part::Worker(WorkerStatus { status: NodeStatus::Ready, owner: Some(id("control-1")) }))
 }
 
-fn task_told(attempt: Option<u64>) -> TaskTold {
+fn task_report(attempt: Option<u64>) -> TaskTold {
     TaskTold {
         node: id("worker-1"),
         task: "control-1@1a2b#7".into(),
@@ -162,10 +162,10 @@ pub(crate) fn events() -> Vec<ToldEvent> {
         EventKind::Gap { after: 9 },
         EventKind::PartitionSuspected { away: vec![id("control-2"), id("control-3")] },
         EventKind::PartitionEnded,
-        EventKind::TaskStarted(task_told(None)),
-        EventKind::TaskStarted(task_told(Some(3))),
+        EventKind::TaskStarted(task_report(None)),
+        EventKind::TaskStarted(task_report(Some(3))),
         EventKind::TaskStopped {
-            task: task_told(Some(3)),
+            task: task_report(Some(3)),
             state: TaskState::Failed,
             reason: "the handler panicked: out of \x1b[2Jpaper".into(),
         },

@@ -12,7 +12,7 @@ use tempfile::TempDir;
 use crate::agents::eventually;
 
 /// The environment variable that names the browser's executable. The default is `chromium` on the `PATH`.
-const SETTING: &str = "PHALANX_TEST_BROWSER";
+const BROWSER_VARIABLE: &str = "PHALANX_TEST_BROWSER";
 
 /// The browser's command-line flags, which keep it from contacting any other machine.
 const FLAGS: [&str; 9] = [
@@ -28,27 +28,27 @@ const FLAGS: [&str; 9] = [
 ];
 
 /// The ARIA roles whose elements must have an accessible name.
-const NAMED: [&str; 10] =
+const NAMED_ROLES: [&str; 10] =
     ["button", "checkbox", "combobox", "dialog", "img", "image", "link", "searchbox", "spinbutton", "table"];
 
 /// A browser process, which is killed on drop.
 pub(crate) struct Browser {
     child: Child,
-    orders: ChildStdin,
-    answers: BufReader<ChildStdout>,
-    order: u64,
+    requests: ChildStdin,
+    responses: BufReader<ChildStdout>,
+    request_id: u64,
     /// The DevTools session of the open page.
     session: Option<String>,
     /// The JavaScript exceptions and browser log entries, such as Content Security Policy violations, seen so
     /// far.
-    pub(crate) complaints: Vec<String>,
+    pub(crate) errors: Vec<String>,
     _profile: TempDir,
 }
 
 impl Browser {
     pub(crate) fn start() -> Self {
         let profile = tempfile::tempdir().unwrap();
-        let program = std::env::var(SETTING).unwrap_or_else(|_| "chromium".to_owned());
+        let program = std::env::var(BROWSER_VARIABLE).unwrap_or_else(|_| "chromium".to_owned());
         // Chromium reads requests from file descriptor 3 and writes responses to 4, so a shell redirects the
         // pipes there.
         let mut command = Command::new("sh");
@@ -61,74 +61,75 @@ impl Browser {
         command.args(["--remote-debugging-pipe", "about:blank"]);
         let piped = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut child = piped.spawn().unwrap();
-        let orders = child.stdin.take().unwrap();
-        let answers = BufReader::new(child.stdout.take().unwrap());
-        let (session, complaints) = (None, Vec::new());
-        let mut browser = Self { child, orders, answers, order: 0, session, complaints, _profile: profile };
-        let page = browser.ask("Target.createTarget", &json!({"url": "about:blank"}));
+        let requests = child.stdin.take().unwrap();
+        let responses = BufReader::new(child.stdout.take().unwrap());
+        let (session, errors) = (None, Vec::new());
+        let mut browser =
+            Self { child, requests, responses, request_id: 0, session, errors, _profile: profile };
+        let page = browser.call("Target.createTarget", &json!({"url": "about:blank"}));
         let attach = json!({"targetId": page["targetId"], "flatten": true});
-        let session = browser.ask("Target.attachToTarget", &attach)["sessionId"].as_str().map(str::to_owned);
+        let session = browser.call("Target.attachToTarget", &attach)["sessionId"].as_str().map(str::to_owned);
         browser.session = session;
         for domain in ["Page", "Runtime", "Log", "DOM", "Accessibility"] {
-            browser.ask(&format!("{domain}.enable"), &json!({}));
+            browser.call(&format!("{domain}.enable"), &json!({}));
         }
-        browser.window(1_400, 900, false);
+        browser.set_window(1_400, 900, false);
         browser
     }
 
-    fn ask(&mut self, method: &str, parameters: &Value) -> Value {
-        self.try_ask(method, parameters).unwrap_or_else(|error| panic!("{method}: {error}"))
+    fn call(&mut self, method: &str, parameters: &Value) -> Value {
+        self.try_call(method, parameters).unwrap_or_else(|error| panic!("{method}: {error}"))
     }
 
     /// Sends a DevTools request and returns its result. Fails, for example, if the element has disappeared
     /// since it was found.
-    fn try_ask(&mut self, method: &str, parameters: &Value) -> Result<Value, String> {
-        self.order += 1;
-        let mut order = json!({"id": self.order, "method": method, "params": parameters});
+    fn try_call(&mut self, method: &str, parameters: &Value) -> Result<Value, String> {
+        self.request_id += 1;
+        let mut request = json!({"id": self.request_id, "method": method, "params": parameters});
         if let Some(session) = &self.session {
-            order["sessionId"] = session.as_str().into();
+            request["sessionId"] = session.as_str().into();
         }
-        self.orders.write_all(format!("{order}\0").as_bytes()).unwrap();
+        self.requests.write_all(format!("{request}\0").as_bytes()).unwrap();
         loop {
-            let mut told = Vec::new();
-            self.answers.read_until(0, &mut told).unwrap();
+            let mut message = Vec::new();
+            self.responses.read_until(0, &mut message).unwrap();
             assert_eq!(
-                told.pop(),
+                message.pop(),
                 Some(0),
-                "the browser exited: install chromium, or set {SETTING} to its path"
+                "the browser exited: install chromium, or set {BROWSER_VARIABLE} to its path"
             );
-            let mut told: Value = serde_json::from_slice(&told).unwrap();
-            if told["id"] == self.order {
-                return if told["error"].is_null() {
-                    Ok(told["result"].take())
+            let mut message: Value = serde_json::from_slice(&message).unwrap();
+            if message["id"] == self.request_id {
+                return if message["error"].is_null() {
+                    Ok(message["result"].take())
                 } else {
-                    Err(told["error"].to_string())
+                    Err(message["error"].to_string())
                 };
             }
-            if matches!(told["method"].as_str(), Some("Runtime.exceptionThrown" | "Log.entryAdded")) {
-                self.complaints.push(told["params"].to_string());
+            if matches!(message["method"].as_str(), Some("Runtime.exceptionThrown" | "Log.entryAdded")) {
+                self.errors.push(message["params"].to_string());
             }
         }
     }
 
     /// Resizes the window and selects the dark or light color scheme.
-    pub(crate) fn window(&mut self, width: u32, height: u32, is_dark: bool) {
+    pub(crate) fn set_window(&mut self, width: u32, height: u32, is_dark: bool) {
         let size = json!({"width": width, "height": height, "deviceScaleFactor": 1, "mobile": width < 600});
-        self.ask("Emulation.setDeviceMetricsOverride", &size);
+        self.call("Emulation.setDeviceMetricsOverride", &size);
         let scheme = json!({"name": "prefers-color-scheme", "value": if is_dark { "dark" } else { "light" }});
-        self.ask("Emulation.setEmulatedMedia", &json!({"features": [scheme]}));
+        self.call("Emulation.setEmulatedMedia", &json!({"features": [scheme]}));
     }
 
     pub(crate) fn open(&mut self, link: &str) {
-        self.ask("Page.navigate", &json!({"url": link}));
+        self.call("Page.navigate", &json!({"url": link}));
     }
 
     /// Evaluates a JavaScript expression in the page and returns its value.
     pub(crate) fn evaluate(&mut self, expression: &str) -> Value {
-        let asked = json!({"expression": expression, "awaitPromise": true, "returnByValue": true});
-        let mut answer = self.ask("Runtime.evaluate", &asked);
-        assert!(answer["exceptionDetails"].is_null(), "{expression}: {answer}");
-        answer["result"]["value"].take()
+        let parameters = json!({"expression": expression, "awaitPromise": true, "returnByValue": true});
+        let mut response = self.call("Runtime.evaluate", &parameters);
+        assert!(response["exceptionDetails"].is_null(), "{expression}: {response}");
+        response["result"]["value"].take()
     }
 
     /// Returns the visible text of the page's `main` element.
@@ -144,16 +145,16 @@ impl Browser {
     }
 
     /// Waits until the page shows this text.
-    pub(crate) fn reads(&mut self, words: &str) {
-        let is_there = |browser: &mut Self| browser.text().contains(words).then_some(());
-        eventually(&format!("the page shows {words:?}"), || is_there(self));
+    pub(crate) fn wait_for_text(&mut self, text: &str) {
+        let is_shown = |browser: &mut Self| browser.text().contains(text).then_some(());
+        eventually(&format!("the page shows {text:?}"), || is_shown(self));
     }
 
     /// Returns the DOM node ID of the first enabled element with this ARIA role and accessible name.
     fn find(&mut self, role: &str, name: &str) -> Option<Value> {
-        let document = self.ask("Runtime.evaluate", &json!({"expression": "document"}));
-        let asked = json!({"objectId": document["result"]["objectId"], "role": role, "accessibleName": name});
-        let found = self.try_ask("Accessibility.queryAXTree", &asked).ok()?;
+        let document = self.call("Runtime.evaluate", &json!({"expression": "document"}));
+        let query = json!({"objectId": document["result"]["objectId"], "role": role, "accessibleName": name});
+        let found = self.try_call("Accessibility.queryAXTree", &query).ok()?;
         let is_enabled = |node: &&Value| {
             let mut properties = node["properties"].as_array().into_iter().flatten();
             !properties.any(|property| property["name"] == "disabled" && property["value"]["value"] == true)
@@ -164,60 +165,60 @@ impl Browser {
 
     /// Waits until the element can be clicked, and clicks it.
     pub(crate) fn click(&mut self, role: &str, name: &str) {
-        let place = self.point_at(role, name);
-        self.mouse("mousePressed", place);
-        self.mouse("mouseReleased", place);
+        let position = self.hover(role, name);
+        self.mouse("mousePressed", position);
+        self.mouse("mouseReleased", position);
     }
 
     /// Waits until the element appears, moves the pointer onto it, and returns the pointer's position.
-    pub(crate) fn point_at(&mut self, role: &str, name: &str) -> (f64, f64) {
-        let place = eventually(&format!("the {role} {name:?} appears"), || self.place_of(role, name));
-        self.mouse("mouseMoved", place);
-        place
+    pub(crate) fn hover(&mut self, role: &str, name: &str) -> (f64, f64) {
+        let position = eventually(&format!("the {role} {name:?} appears"), || self.center_of(role, name));
+        self.mouse("mouseMoved", position);
+        position
     }
 
     fn mouse(&mut self, kind: &str, (x, y): (f64, f64)) {
         let button = if kind == "mouseMoved" { "none" } else { "left" };
         let event = json!({"type": kind, "x": x, "y": y, "button": button, "clickCount": 1});
-        self.ask("Input.dispatchMouseEvent", &event);
+        self.call("Input.dispatchMouseEvent", &event);
     }
 
     /// Scrolls the element into view, and returns the window coordinates of its center.
-    fn place_of(&mut self, role: &str, name: &str) -> Option<(f64, f64)> {
+    fn center_of(&mut self, role: &str, name: &str) -> Option<(f64, f64)> {
         let node = self.find(role, name)?;
-        self.try_ask("DOM.scrollIntoViewIfNeeded", &json!({"backendNodeId": node})).ok()?;
-        let shape = self.try_ask("DOM.getContentQuads", &json!({"backendNodeId": node})).ok()?;
+        self.try_call("DOM.scrollIntoViewIfNeeded", &json!({"backendNodeId": node})).ok()?;
+        let shape = self.try_call("DOM.getContentQuads", &json!({"backendNodeId": node})).ok()?;
         let corners: Vec<f64> = shape["quads"][0].as_array()?.iter().filter_map(Value::as_f64).collect();
         Some(((corners[0] + corners[4]) / 2.0, (corners[1] + corners[5]) / 2.0))
     }
 
     /// Replaces the contents of an input field.
-    pub(crate) fn write(&mut self, role: &str, name: &str, text: &str) {
+    pub(crate) fn fill(&mut self, role: &str, name: &str, text: &str) {
         self.click(role, name);
         self.evaluate("document.activeElement.select()");
-        self.ask("Input.insertText", &json!({"text": text}));
+        self.call("Input.insertText", &json!({"text": text}));
     }
 
     /// Returns the roles of the elements that need an accessible name but have none.
     pub(crate) fn unnamed(&mut self) -> Vec<String> {
-        let tree = self.ask("Accessibility.getFullAXTree", &json!({}));
+        let tree = self.call("Accessibility.getFullAXTree", &json!({}));
         let nodes = tree["nodes"].as_array().unwrap().iter().filter(|node| node["ignored"] == false);
         let role = |node: &Value| node["role"]["value"].as_str().unwrap_or_default().to_owned();
         let unnamed =
             nodes.filter(|node| node["name"]["value"].as_str().unwrap_or_default().trim().is_empty());
-        unnamed.map(role).filter(|role| NAMED.contains(&role.as_str())).collect()
+        unnamed.map(role).filter(|role| NAMED_ROLES.contains(&role.as_str())).collect()
     }
 
     /// Returns a screenshot of the window as a base64-encoded PNG.
-    pub(crate) fn picture(&mut self) -> String {
-        self.ask("Page.captureScreenshot", &json!({"format": "png"}))["data"].as_str().unwrap().to_owned()
+    pub(crate) fn screenshot(&mut self) -> String {
+        self.call("Page.captureScreenshot", &json!({"format": "png"}))["data"].as_str().unwrap().to_owned()
     }
 }
 
 impl Drop for Browser {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("---- browser errors ----\n{}", self.complaints.join("\n"));
+            eprintln!("---- browser errors ----\n{}", self.errors.join("\n"));
         }
         // Killing fails if the process has already exited.
         let _ = self.child.kill();

@@ -1,6 +1,6 @@
 //! Tests that use the dashboard as a user does, by clicking on named elements.
 
-use crate::agents::{Place, eventually};
+use crate::agents::{TestEnv, eventually};
 use crate::chromium::Browser;
 use crate::shop::Shop;
 
@@ -18,13 +18,13 @@ fn short(task: &str) -> String {
 }
 
 #[test]
-fn a_person_drains_a_node() {
-    let place = Place::new();
-    let shop = Shop::open(&place, &["zone;zone=a", "zone;zone=b"]);
-    shop.keep_web();
+fn user_drains_a_node() {
+    let env = TestEnv::new();
+    let shop = Shop::start(&env, &["zone;zone=a", "zone;zone=b"]);
+    shop.apply_web();
     let mut browser = Browser::start();
     browser.open(&shop.link);
-    browser.reads("Nothing is wrong");
+    browser.wait_for_text("Nothing is wrong");
     assert!(
         !browser.evaluate("location.href").as_str().unwrap().contains("token"),
         "the token must not remain in the browser history"
@@ -32,59 +32,59 @@ fn a_person_drains_a_node() {
     browser.click("link", "Nodes");
     browser.click("link", "worker-1");
     browser.click("button", "Drain…");
-    browser.reads("It gets no new task.");
+    browser.wait_for_text("It gets no new task.");
     browser.click("button", "Drain");
-    browser.reads("No task is left");
+    browser.wait_for_text("No task is left");
     eventually("the worker is drained", || (shop.state_of("worker-1") == "stopped").then_some(()));
     browser.click("button", "Take tasks again");
-    browser.reads("worker-1 is ready.");
+    browser.wait_for_text("worker-1 is ready.");
     assert_eq!(shop.state_of("worker-1"), "ready");
-    assert!(browser.complaints.is_empty(), "{:?}", browser.complaints);
+    assert!(browser.errors.is_empty(), "{:?}", browser.errors);
 }
 
 #[test]
-fn a_person_scales_a_job_and_follows_the_log_of_a_task() {
-    let place = Place::new();
-    let shop = Shop::open(&place, &["zone;zone=a"]);
-    shop.keep_web();
+fn user_scales_a_job_and_follows_a_task_log() {
+    let env = TestEnv::new();
+    let shop = Shop::start(&env, &["zone;zone=a"]);
+    shop.apply_web();
     let mut browser = Browser::start();
     browser.open(&shop.link);
     browser.click("link", "Jobs");
     browser.click("link", "shop/web");
-    browser.reads("2 instances, 2 running");
-    browser.write("spinbutton", "Tasks", "3");
+    browser.wait_for_text("2 instances, 2 running");
+    browser.fill("spinbutton", "Tasks", "3");
     browser.click("button", "Scale");
-    browser.reads("shop/web is to have 3 tasks.");
-    browser.reads("3 instances, 3 running");
+    browser.wait_for_text("shop/web is to have 3 tasks.");
+    browser.wait_for_text("3 instances, 3 running");
 
     // The task prints its second line only after the page has shown the first.
     let task =
         shop.run("worker-1", "echo first; until [ -e go ]; do sleep 0.1; done; echo second; exec sleep 600");
     browser.click("link", "Tasks");
     browser.click("link", &short(&task));
-    browser.reads("first");
-    std::fs::write(place.path("worker-1.work/go"), "").unwrap();
-    browser.reads("second");
+    browser.wait_for_text("first");
+    std::fs::write(env.path("worker-1.work/go"), "").unwrap();
+    browser.wait_for_text("second");
     browser.click("button", "Kill…");
-    browser.reads("It ends at once");
+    browser.wait_for_text("It ends at once");
     browser.click("button", "Kill it");
-    browser.reads("It has ended: ");
-    browser.reads("killed");
-    assert!(browser.complaints.is_empty(), "{:?}", browser.complaints);
+    browser.wait_for_text("It has ended: ");
+    browser.wait_for_text("killed");
+    assert!(browser.errors.is_empty(), "{:?}", browser.errors);
 }
 
 #[test]
-fn rows_stay_where_a_person_reads_them() {
-    let place = Place::new();
-    let shop = Shop::open(&place, &["zone;zone=a"]);
+fn rows_do_not_move_under_the_pointer() {
+    let env = TestEnv::new();
+    let shop = Shop::start(&env, &["zone;zone=a"]);
     let (first, second) = (shop.run("worker-1", "exec sleep 600"), shop.run("worker-1", "exec sleep 601"));
     let mut browser = Browser::start();
     browser.open(&shop.link);
     browser.click("link", "Tasks");
-    browser.reads("2 tasks");
-    browser.point_at("link", &short(&second));
-    shop.control.ask(&["task", "kill", &first]).ends_with(0);
-    browser.reads("1 gone: update the list");
+    browser.wait_for_text("2 tasks");
+    browser.hover("link", &short(&second));
+    shop.control.cli(&["task", "kill", &first]).exits_with(0);
+    browser.wait_for_text("1 gone: update the list");
     assert!(browser.text().contains("exec sleep 600"), "the row must stay until the user refreshes the list");
     browser.click("button", "1 gone: update the list");
     eventually("the row is gone", || (!browser.text().contains("exec sleep 600")).then_some(()));
@@ -92,17 +92,17 @@ fn rows_stay_where_a_person_reads_them() {
 }
 
 #[test]
-fn everything_has_a_name_and_words_of_others_stay_words() {
-    let place = Place::new();
-    let shop = Shop::open(&place, &["<b>bold</b>"]);
-    shop.keep_web();
-    shop.control.ask(&["publish", "deploy", MARKUP]).ends_with(0);
+fn controls_have_accessible_names_and_untrusted_text_is_escaped() {
+    let env = TestEnv::new();
+    let shop = Shop::start(&env, &["<b>bold</b>"]);
+    shop.apply_web();
+    shop.control.cli(&["publish", "deploy", MARKUP]).exits_with(0);
     let task = shop.run("worker-1", &format!("echo \"{MARKUP}\"; exec sleep 600"));
     let mut browser = Browser::start();
     browser.open(&shop.link);
-    browser.reads(MARKUP);
+    browser.wait_for_text(MARKUP);
     browser.click("link", "Nodes");
-    browser.reads("<b>bold</b>");
+    browser.wait_for_text("<b>bold</b>");
     for page in PAGES {
         browser.click("link", page);
         eventually("the page is shown", || {
@@ -116,9 +116,9 @@ fn everything_has_a_name_and_words_of_others_stay_words() {
         eventually("the page is shown", || browser.text().starts_with(&format!("{list}\n")).then_some(()));
         assert_eq!(browser.unnamed(), [""; 0], "on the details page of {one}");
     }
-    browser.reads(MARKUP);
-    let obeyed = browser
+    browser.wait_for_text(MARKUP);
+    let injected = browser
         .evaluate("document.title == 'obeyed' || document.querySelectorAll('main img, main b').length > 0");
-    assert_eq!(obeyed, false);
-    assert!(browser.complaints.is_empty(), "{:?}", browser.complaints);
+    assert_eq!(injected, false);
+    assert!(browser.errors.is_empty(), "{:?}", browser.errors);
 }

@@ -5,7 +5,7 @@ use std::process::{Child, Command, Stdio};
 
 use rcgen::{CertificateParams, KeyPair};
 
-use crate::agents::{Place, eventually};
+use crate::agents::{TestEnv, eventually};
 use crate::site::Site;
 
 /// The npm package of MQTT.js.
@@ -15,28 +15,27 @@ const LIBRARY: &str = "mqtt@5";
 const BROWSERS: [&str; 3] = ["chromium", "chromium-browser", "google-chrome"];
 
 /// Returns whether `program --version` succeeds on this machine.
-fn runs(program: &str) -> bool {
+fn is_installed(program: &str) -> bool {
     let version = Command::new(program).arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status();
     version.is_ok_and(|status| status.success())
 }
 
 /// Downloads the browser build of MQTT.js. Returns `None` if npm cannot fetch it.
-fn library(place: &Place) -> Option<Vec<u8>> {
-    let folder = place.path("library");
-    fs::create_dir(&folder).unwrap();
-    let packed =
-        Command::new("npm").args(["pack", "--silent", LIBRARY]).current_dir(&folder).output().unwrap();
+fn library(env: &TestEnv) -> Option<Vec<u8>> {
+    let dir = env.path("library");
+    fs::create_dir(&dir).unwrap();
+    let packed = Command::new("npm").args(["pack", "--silent", LIBRARY]).current_dir(&dir).output().unwrap();
     let archive = String::from_utf8(packed.stdout).unwrap();
-    let unpacked = Command::new("tar").args(["xzf", archive.trim()]).current_dir(&folder).output().unwrap();
+    let unpacked = Command::new("tar").args(["xzf", archive.trim()]).current_dir(&dir).output().unwrap();
     if !(packed.status.success() && unpacked.status.success()) {
         return None;
     }
-    Some(fs::read(folder.join("package/dist/mqtt.min.js")).unwrap())
+    Some(fs::read(dir.join("package/dist/mqtt.min.js")).unwrap())
 }
 
 /// Opens a page in a browser that can reach only this machine, and that prints the DOM when the page has
 /// loaded.
-fn open(browser: &str, place: &Place, page: &str) -> Child {
+fn open(browser: &str, env: &TestEnv, page: &str) -> Child {
     let mut command = Command::new(browser);
     command.args([
         "--headless",
@@ -49,59 +48,59 @@ fn open(browser: &str, place: &Place, page: &str) -> Child {
         "--ignore-certificate-errors",
         "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost",
     ]);
-    command.arg(format!("--user-data-dir={}", place.path("browser").display()));
+    command.arg(format!("--user-data-dir={}", env.path("browser").display()));
     command.args(["--dump-dom", page]).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap()
 }
 
-fn shown(browser: Child) -> String {
+fn dumped_dom(browser: Child) -> String {
     String::from_utf8(browser.wait_with_output().unwrap().stdout).unwrap()
 }
 
 #[test]
 #[ignore = "downloads an npm package and needs chromium"]
-fn a_page_publishes_and_subscribes_unless_it_is_of_another_site() {
-    let place = Place::new();
-    let Some(browser) = BROWSERS.into_iter().find(|browser| runs(browser)) else {
+fn page_publishes_and_subscribes_only_from_an_allowed_origin() {
+    let env = TestEnv::new();
+    let Some(browser) = BROWSERS.into_iter().find(|browser| is_installed(browser)) else {
         return println!("skipped: chromium is not installed (Debian: apt-get install chromium)");
     };
-    if !runs("npm") {
+    if !is_installed("npm") {
         return println!("skipped: npm is not installed (Debian: apt-get install npm)");
     }
-    let Some(library) = library(&place) else {
+    let Some(library) = library(&env) else {
         return println!("skipped: npm cannot download {LIBRARY}");
     };
     let site = Site::start(library);
     let key = KeyPair::generate().unwrap();
     let certificate =
         CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap().self_signed(&key).unwrap();
-    fs::write(place.path("certificate.pem"), certificate.pem()).unwrap();
-    fs::write(place.path("key.pem"), key.serialize_pem()).unwrap();
+    fs::write(env.path("certificate.pem"), certificate.pem()).unwrap();
+    fs::write(env.path("key.pem"), key.serialize_pem()).unwrap();
     let origin = format!("http://127.0.0.1:{}", site.port);
     let plain = ["--mqtt-websocket", "127.0.0.1:0", "--mqtt-open", "--mqtt-websocket-tls", "127.0.0.1:0"];
     let tls = ["--mqtt-certificate", "certificate.pem", "--mqtt-key", "key.pem"];
     let control =
-        place.agent("control-1", &[&plain[..], &tls, &["--mqtt-websocket-origins", &origin]].concat());
+        env.agent("control-1", &[&plain[..], &tls, &["--mqtt-websocket-origins", &origin]].concat());
     control.wait_until_ready();
-    let password = control.ask(&["mqtt", "password", "page"]).ends_with(0).out;
+    let password = control.cli(&["mqtt", "password", "page"]).exits_with(0).out;
     let plain = format!("url=ws://127.0.0.1:{}", control.mqtt_port("mqtt-websocket"));
     let tls = format!("url=wss://127.0.0.1:{}/mqtt", control.mqtt_port("mqtt-websocket-tls"));
-    for told in [&plain, &format!("{tls}&password={}", password.trim())] {
-        site.begin();
-        let page = open(browser, &place, &format!("{origin}/?{told}"));
+    for query in [&plain, &format!("{tls}&password={}", password.trim())] {
+        site.reset();
+        let page = open(browser, &env, &format!("{origin}/?{query}"));
         eventually("the page has published", || {
-            let said = control.ask(&["topic", "retained", "clients/page/state"]);
-            (said.out == "clients/page/state listening\n").then_some(())
+            let output = control.cli(&["topic", "retained", "clients/page/state"]);
+            (output.out == "clients/page/state listening\n").then_some(())
         });
-        assert_eq!(control.ask(&["mqtt", "ls", "-o", "json"]).json()["clients"][0]["client"], "page");
-        control.ask(&["topic", "pub", "clients/page/heat", "21.5"]).ends_with(0);
-        let shown = shown(page);
-        assert!(shown.contains("<li>clients/page/heat 21.5</li>"), "{shown}");
-        control.ask(&["topic", "pub", "clients/page/state", "", "--retain"]).ends_with(0);
+        assert_eq!(control.cli(&["mqtt", "ls", "-o", "json"]).json()["clients"][0]["client"], "page");
+        control.cli(&["topic", "pub", "clients/page/heat", "21.5"]).exits_with(0);
+        let dom = dumped_dom(page);
+        assert!(dom.contains("<li>clients/page/heat 21.5</li>"), "{dom}");
+        control.cli(&["topic", "pub", "clients/page/state", "", "--retain"]).exits_with(0);
     }
 
-    site.begin();
+    site.reset();
     let foreign = format!("http://localhost:{}", site.port);
-    let shown = shown(open(browser, &place, &format!("{foreign}/?{plain}")));
-    assert!(shown.contains("<li>closed</li>") && !shown.contains("<li>connected</li>"), "{shown}");
+    let dom = dumped_dom(open(browser, &env, &format!("{foreign}/?{plain}")));
+    assert!(dom.contains("<li>closed</li>") && !dom.contains("<li>connected</li>"), "{dom}");
     control.wait_until_logged(&format!("origin={foreign}"));
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::agents::{Agent, Place, Running, eventually, within};
+use crate::agents::{Agent, Running, TestEnv, eventually, within};
 use crate::chromium::Browser;
 use crate::shop::{dashboard, run, worker};
 
@@ -19,7 +19,7 @@ const HEIGHT_MIN: u32 = 520;
 const HEIGHT_MAX: u32 = 900;
 
 /// How long to wait for the charts to collect enough samples.
-const SAMPLED: Duration = Duration::from_secs(150);
+const SAMPLING_TIMEOUT: Duration = Duration::from_secs(150);
 
 /// A JavaScript function that reduces a PNG to a color palette.
 const PALETTE: &str = include_str!("palette.js");
@@ -45,50 +45,50 @@ const FRAMES: &str = "i=0; while [ $i -lt 40 ]; do i=$((i+1)); echo \"frame $i o
                       [ $((i % 13)) = 0 ] && echo \"frame $i: the colours were out of range\" >&2; done; exec sleep 3600";
 
 /// A cluster of three control nodes and nine workers.
-struct City<'a> {
+struct DemoCluster<'a> {
     controls: Vec<Agent<'a>>,
     _workers: Vec<Agent<'a>>,
     _subscriber: Running,
 }
 
-impl<'a> City<'a> {
-    fn found(place: &'a Place) -> Self {
-        let first = place.agent("control-1", &["--zone", "a"]);
+impl<'a> DemoCluster<'a> {
+    fn start(env: &'a TestEnv) -> Self {
+        let first = env.agent("control-1", &["--zone", "a"]);
         let listen = first.listen();
         let others = [("control-2", "b"), ("control-3", "c")];
-        let others = others.map(|(name, zone)| place.agent(name, &["--zone", zone, "--discover", &listen]));
+        let others = others.map(|(name, zone)| env.agent(name, &["--zone", zone, "--discover", &listen]));
         let controls: Vec<Agent<'_>> = [first].into_iter().chain(others).collect();
         let workers = (1..=9).map(|number| {
             let zone = ["a", "b", "c"][number % 3];
             let more = if number % 4 == 0 { ",gpu" } else { "" };
             let (name, labels) = (format!("worker-{number}"), format!("zone;zone={zone}{more}"));
-            let disk = place.path(&format!("{name}.disk"));
+            let disk = env.path(&format!("{name}.disk"));
             let data = ["--drivers.data.folder", disk.to_str().unwrap(), "--drivers.data.bytes-max", "1GiB"];
-            worker(place, &name, &listen, &[&["--labels", &labels], &data[..]].concat())
+            worker(env, &name, &listen, &[&["--labels", &labels], &data[..]].concat())
         });
         let workers: Vec<Agent<'_>> = workers.collect();
         workers.iter().for_each(Agent::wait_until_ready);
         let subscribe = ["topic", "sub", "plant/+/heat", "--socket", "control-2.sock"];
-        let subscriber = place.start(&subscribe, Stdio::null());
+        let subscriber = env.start(&subscribe, Stdio::null());
         Self { controls, _workers: workers, _subscriber: subscriber }
     }
 
     /// Starts the sample workload, and returns the name of the task whose log is shown.
-    fn work(&self, place: &Place) -> String {
+    fn start_workload(&self, env: &TestEnv) -> String {
         let control = &self.controls[0];
         for (name, spec) in JOBS {
-            fs::write(place.path("job.toml"), format!("name = \"{name}\"\n{spec}\n")).unwrap();
-            control.ask(&["job", "apply", "job.toml"]).ends_with(0);
+            fs::write(env.path("job.toml"), format!("name = \"{name}\"\n{spec}\n")).unwrap();
+            control.cli(&["job", "apply", "job.toml"]).exits_with(0);
         }
-        control.ask(&["data", "create", "photos", "--spread", "zone"]).ends_with(0);
-        control.ask(&["data", "create", "metrics", "--copies", "2", "--keep", "30d"]).ends_with(0);
+        control.cli(&["data", "create", "photos", "--spread", "zone"]).exits_with(0);
+        control.cli(&["data", "create", "metrics", "--copies", "2", "--keep", "30d"]).exits_with(0);
         for heat in ["20.5", "21", "21.5"] {
-            control.ask(&["topic", "pub", "plant/7/heat", heat, "--retain"]).ends_with(0);
+            control.cli(&["topic", "pub", "plant/7/heat", heat, "--retain"]).exits_with(0);
         }
-        control.ask(&["publish", "shift-change", "night"]).ends_with(0);
-        let task = run(place, "worker-2", FRAMES);
+        control.cli(&["publish", "shift-change", "night"]).exits_with(0);
+        let task = run(env, "worker-2", FRAMES);
         eventually("the jobs are running", || {
-            let jobs = control.ask(&["job", "ls", "-o", "json"]).json();
+            let jobs = control.cli(&["job", "ls", "-o", "json"]).json();
             let runs = |name: &str, count: u64| {
                 jobs.as_array().unwrap().iter().any(|job| job["name"] == name && job["running"] == count)
             };
@@ -105,14 +105,14 @@ fn fragment(page: &str, key: &str, name: &str) -> String {
 
 /// Sets the window's height to that of the page, between `HEIGHT_MIN` and `HEIGHT_MAX`.
 fn fit(browser: &mut Browser, width: u32, is_dark: bool) {
-    browser.window(width, HEIGHT_MIN, is_dark);
+    browser.set_window(width, HEIGHT_MIN, is_dark);
     let height = browser.evaluate("document.documentElement.scrollHeight").as_u64().unwrap();
-    browser.window(width, u32::try_from(height).unwrap().min(HEIGHT_MAX), is_dark);
+    browser.set_window(width, u32::try_from(height).unwrap().min(HEIGHT_MAX), is_dark);
 }
 
 /// Takes a screenshot, and saves it with the largest palette that keeps it under `BYTES_MAX`.
-fn take(browser: &mut Browser, packer: &mut Browser, file: &Path) {
-    let picture = browser.picture();
+fn save_screenshot(browser: &mut Browser, packer: &mut Browser, file: &Path) {
+    let picture = browser.screenshot();
     let packed = [(128, 30), (48, 150), (24, 400), (12, 800)].into_iter().map(|(colours, apart)| {
         let bytes: Value =
             packer.evaluate(&format!("({})({}, {colours}, {apart})", PALETTE.trim(), json!(picture)));
@@ -124,19 +124,21 @@ fn take(browser: &mut Browser, packer: &mut Browser, file: &Path) {
 
 #[test]
 #[ignore = "writes the screenshots of docs/guides/dashboard.md"]
-fn the_pictures_of_the_manual_are_taken() {
-    let place = Place::new();
-    let city = City::found(&place);
-    let task = city.work(&place);
-    let (_dashboard, link) = dashboard(&place, "control-1.sock");
+fn take_screenshots_for_the_dashboard_guide() {
+    let env = TestEnv::new();
+    let cluster = DemoCluster::start(&env);
+    let task = cluster.start_workload(&env);
+    let (_dashboard, link) = dashboard(&env, "control-1.sock");
     let (mut browser, mut packer) = (Browser::start(), Browser::start());
     browser.open(&link);
-    browser.reads("Latest events");
-    city.controls[0].ask(&["node", "standby", "worker-5"]).ends_with(0);
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/guides/dashboard");
-    fs::create_dir_all(&folder).unwrap();
+    browser.wait_for_text("Latest events");
+    cluster.controls[0].cli(&["node", "standby", "worker-5"]).exits_with(0);
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/guides/dashboard");
+    fs::create_dir_all(&dir).unwrap();
     browser.evaluate("location.hash = '#/metrics'");
-    within(SAMPLED, "the charts have a minute of samples", || browser.text().contains("1 min").then_some(()));
+    within(SAMPLING_TIMEOUT, "the charts have a minute of samples", || {
+        browser.text().contains("1 min").then_some(())
+    });
     let pages = [
         ("metrics", "#/metrics".to_owned(), "Memory"),
         ("overview", "#/".to_owned(), "to see each instance"),
@@ -152,13 +154,13 @@ fn the_pictures_of_the_manual_are_taken() {
         ("discovery", "#/discovery".to_owned(), "control-3"),
     ];
     for (width, is_dark) in [(1_400, false), (400, true)] {
-        browser.window(width, HEIGHT_MAX, is_dark);
-        for (name, fragment, words) in &pages {
+        browser.set_window(width, HEIGHT_MAX, is_dark);
+        for (name, fragment, text) in &pages {
             browser.evaluate(&format!("location.hash = {}", json!(fragment)));
-            eventually("the page is shown", || browser.contents().contains(words).then_some(()));
+            eventually("the page is shown", || browser.contents().contains(text).then_some(()));
             fit(&mut browser, width, is_dark);
-            take(&mut browser, &mut packer, &folder.join(format!("{name}-{width}.png")));
+            save_screenshot(&mut browser, &mut packer, &dir.join(format!("{name}-{width}.png")));
         }
     }
-    assert!(browser.complaints.is_empty(), "{:?}", browser.complaints);
+    assert!(browser.errors.is_empty(), "{:?}", browser.errors);
 }

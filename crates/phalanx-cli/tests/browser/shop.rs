@@ -4,7 +4,7 @@ use std::fs;
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
-use crate::agents::{Agent, Place, Running, eventually};
+use crate::agents::{Agent, Running, TestEnv, eventually};
 
 /// A job with two long-running instances that each print one line.
 const WEB: &str = r#"
@@ -21,7 +21,7 @@ healthy-after = "1s"
 
 /// A control node, its workers and a dashboard. All of their processes are killed on drop.
 pub(crate) struct Shop<'a> {
-    place: &'a Place,
+    env: &'a TestEnv,
     pub(crate) control: Agent<'a>,
     _workers: Vec<Agent<'a>>,
     _dashboard: Running,
@@ -31,54 +31,54 @@ pub(crate) struct Shop<'a> {
 
 impl<'a> Shop<'a> {
     /// Starts a control node, a dashboard, and one worker for each entry of `labels`.
-    pub(crate) fn open(place: &'a Place, labels: &[&str]) -> Self {
-        let control = place.agent("control-1", &[]);
+    pub(crate) fn start(env: &'a TestEnv, labels: &[&str]) -> Self {
+        let control = env.agent("control-1", &[]);
         let listen = control.listen();
         let start = |(index, labels): (usize, &&str)| {
-            worker(place, &format!("worker-{}", index + 1), &listen, &["--labels", labels])
+            worker(env, &format!("worker-{}", index + 1), &listen, &["--labels", labels])
         };
         let workers: Vec<Agent<'_>> = labels.iter().enumerate().map(start).collect();
         workers.iter().for_each(Agent::wait_until_ready);
-        let (dashboard, link) = dashboard(place, "control-1.sock");
-        Self { place, control, _workers: workers, _dashboard: dashboard, link }
+        let (dashboard, link) = dashboard(env, "control-1.sock");
+        Self { env, control, _workers: workers, _dashboard: dashboard, link }
     }
 
     /// Applies the job `shop/web` and waits until it is running.
-    pub(crate) fn keep_web(&self) {
-        fs::write(self.place.path("web.toml"), WEB).unwrap();
-        self.control.ask(&["job", "apply", "web.toml", "--wait"]).ends_with(0);
+    pub(crate) fn apply_web(&self) {
+        fs::write(self.env.path("web.toml"), WEB).unwrap();
+        self.control.cli(&["job", "apply", "web.toml", "--wait"]).exits_with(0);
     }
 
     /// Starts a shell script on a worker, and returns the task's name.
     pub(crate) fn run(&self, worker: &str, script: &str) -> String {
-        run(self.place, worker, script)
+        run(self.env, worker, script)
     }
 
     /// Returns a node's state, as `phalanx node describe` reports it.
     pub(crate) fn state_of(&self, node: &str) -> String {
-        let node = self.control.ask(&["node", "describe", node, "-o", "json"]).json();
+        let node = self.control.cli(&["node", "describe", node, "-o", "json"]).json();
         node["state"].as_str().unwrap_or_default().to_owned()
     }
 }
 
 /// Starts a shell script on a worker through `control-1`, and returns the task's name.
-pub(crate) fn run(place: &Place, worker: &str, script: &str) -> String {
-    let asked = ["task", "run", worker, "--socket", "control-1.sock", "--", "sh", "-c", script];
-    place.run(&asked).ends_with(0).out.trim().to_owned()
+pub(crate) fn run(env: &TestEnv, worker: &str, script: &str) -> String {
+    let args = ["task", "run", worker, "--socket", "control-1.sock", "--", "sh", "-c", script];
+    env.run(&args).exits_with(0).out.trim().to_owned()
 }
 
 /// Starts a worker that is allowed to run shell scripts.
-pub(crate) fn worker<'a>(place: &'a Place, name: &str, listen: &str, more: &[&str]) -> Agent<'a> {
-    let folder = place.path(&format!("{name}.work"));
-    fs::create_dir(&folder).unwrap();
+pub(crate) fn worker<'a>(env: &'a TestEnv, name: &str, listen: &str, more: &[&str]) -> Agent<'a> {
+    let dir = env.path(&format!("{name}.work"));
+    fs::create_dir(&dir).unwrap();
     let node = ["--role", "worker", "--worker-credential-file", "worker", "--discover", listen];
-    let programs = ["--drivers.process.programs", "sh", "--drivers.process.roots", folder.to_str().unwrap()];
-    place.agent(name, &[&node[..], &programs, more].concat())
+    let programs = ["--drivers.process.programs", "sh", "--drivers.process.roots", dir.to_str().unwrap()];
+    env.agent(name, &[&node[..], &programs, more].concat())
 }
 
 /// Starts `phalanx ui`, and returns its process and the URL that it prints.
-pub(crate) fn dashboard(place: &Place, socket: &str) -> (Running, String) {
-    let mut dashboard = place.start(&["ui", "--no-open", "--socket", socket], Stdio::null());
+pub(crate) fn dashboard(env: &TestEnv, socket: &str) -> (Running, String) {
+    let mut dashboard = env.start(&["ui", "--no-open", "--socket", socket], Stdio::null());
     let mut output = BufReader::new(dashboard.child().stdout.take().unwrap());
     let mut link = String::new();
     output.read_line(&mut link).unwrap();

@@ -28,20 +28,20 @@ impl Site {
             // Browsers open connections that they may never use, so each one gets its own thread.
             for stream in listener.incoming().flatten() {
                 let (done, library) = (shared.clone(), library.clone());
-                thread::spawn(move || answer(stream, &done, &library));
+                thread::spawn(move || respond(stream, &done, &library));
             }
         });
         Self { port, done }
     }
 
     /// Clears the finished flag before another page is opened.
-    pub(crate) fn begin(&self) {
+    pub(crate) fn reset(&self) {
         *self.done.0.lock().unwrap() = false;
     }
 }
 
 /// Serves one HTTP request. Returns `None` if the browser cancels it.
-fn answer(mut stream: TcpStream, (is_done, changed): &Done, library: &[u8]) -> Option<()> {
+fn respond(mut stream: TcpStream, (is_done, changed): &Done, library: &[u8]) -> Option<()> {
     let mut lines = BufReader::new(stream.try_clone().ok()?).lines();
     let first = lines.next()?.ok()?;
     lines.map_while(Result::ok).find(String::is_empty)?;

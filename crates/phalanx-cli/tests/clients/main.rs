@@ -14,12 +14,12 @@ use std::net::TcpListener;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
-use agents::{Agent, Place, eventually, within};
+use agents::{Agent, TestEnv, eventually, within};
 use rustix::process::Signal;
 use serde_json::Value;
 
 /// How long the other nodes may keep routes to a node that has stopped or died.
-const FORGOTTEN_WITHIN: Duration = Duration::from_secs(5);
+const ROUTE_REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The system's Python interpreter, for which Debian installs the Paho MQTT package.
 const PYTHON: &str = "/usr/bin/python3";
@@ -31,18 +31,18 @@ fn free_ports<const N: usize>() -> [u16; N] {
     held.map(|socket| socket.local_addr().unwrap().port())
 }
 
-fn control<'a>(place: &'a Place, node: &str, port: u16) -> Agent<'a> {
-    let registry = format!("phalanx://{};discover=registry", place.path("nodes").display());
+fn control<'a>(env: &'a TestEnv, node: &str, port: u16) -> Agent<'a> {
+    let registry = format!("phalanx://{};discover=registry", env.path("nodes").display());
     let listen = format!("127.0.0.1:{port}");
-    let of_cluster = ["--expected-controls", "3", "--discover", &registry];
-    place.agent(node, &[&of_cluster[..], &["--mqtt", &listen, "--mqtt-open"]].concat())
+    let cluster_args = ["--expected-controls", "3", "--discover", &registry];
+    env.agent(node, &[&cluster_args[..], &["--mqtt", &listen, "--mqtt-open"]].concat())
 }
 
 /// A Python process that runs many MQTT clients and takes commands on standard input.
 struct Fleet {
     child: Child,
-    orders: ChildStdin,
-    answers: BufReader<ChildStdout>,
+    commands: ChildStdin,
+    replies: BufReader<ChildStdout>,
 }
 
 impl Fleet {
@@ -51,21 +51,21 @@ impl Fleet {
         let mut command = Command::new(PYTHON);
         command.arg(script).args(ports.iter().map(u16::to_string));
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-        let (orders, answers) = (child.stdin.take().unwrap(), BufReader::new(child.stdout.take().unwrap()));
-        let mut fleet = Self { child, orders, answers };
-        assert_eq!(fleet.answer()["ready"], ready);
+        let (commands, replies) = (child.stdin.take().unwrap(), BufReader::new(child.stdout.take().unwrap()));
+        let mut fleet = Self { child, commands, replies };
+        assert_eq!(fleet.read_reply()["ready"], ready);
         fleet
     }
 
-    fn answer(&mut self) -> Value {
+    fn read_reply(&mut self) -> Value {
         let mut line = String::new();
-        self.answers.read_line(&mut line).unwrap();
+        self.replies.read_line(&mut line).unwrap();
         serde_json::from_str(&line).expect("the Python clients reply with a line of JSON")
     }
 
-    fn ask(&mut self, order: &str) -> Value {
-        writeln!(self.orders, "{order}").unwrap();
-        self.answer()
+    fn request(&mut self, command: &str) -> Value {
+        writeln!(self.commands, "{command}").unwrap();
+        self.read_reply()
     }
 }
 
@@ -78,7 +78,7 @@ impl Drop for Fleet {
 }
 
 /// Starts ten `mosquitto_sub` processes, each of which exits after `count` messages.
-fn listeners(ports: &[u16], count: usize) -> Vec<Child> {
+fn start_subscribers(ports: &[u16], count: usize) -> Vec<Child> {
     let start = |at: usize| {
         let port = ports[at % ports.len()].to_string();
         let mut command = Command::new("mosquitto_sub");
@@ -91,14 +91,14 @@ fn listeners(ports: &[u16], count: usize) -> Vec<Child> {
 /// Returns the JSON output of an `ls` command. Ignores the exit code, because a node that just went down may
 /// not respond.
 fn list(agent: &Agent<'_>, arguments: &[&str]) -> Value {
-    serde_json::from_str(&agent.ask(&[arguments, &["ls", "-o", "json"]].concat()).out).unwrap()
+    serde_json::from_str(&agent.cli(&[arguments, &["ls", "-o", "json"]].concat()).out).unwrap()
 }
 
 /// Returns the number of routes that `node` has to subscribers on other control nodes.
-fn routes_of_others(agent: &Agent<'_>, node: &str) -> u64 {
-    let said = list(agent, &["topic"]);
-    let mut nodes = said["nodes"].as_array().unwrap().iter();
-    nodes.find(|told| told["node"] == node).unwrap()["routes_of_others"].as_u64().unwrap()
+fn remote_routes(agent: &Agent<'_>, node: &str) -> u64 {
+    let listed = list(agent, &["topic"]);
+    let mut nodes = listed["nodes"].as_array().unwrap().iter();
+    nodes.find(|entry| entry["node"] == node).unwrap()["routes_of_others"].as_u64().unwrap()
 }
 
 /// Returns the number of MQTT clients in the whole cluster.
@@ -107,22 +107,22 @@ fn clients(agent: &Agent<'_>) -> usize {
 }
 
 #[test]
-fn a_hundred_clients_get_what_was_acknowledged_and_no_route_outlives_its_node() {
-    let place = Place::new();
+fn clients_receive_all_acknowledged_messages_and_routes_to_dead_nodes_are_removed() {
+    let env = TestEnv::new();
     let ports = free_ports::<3>();
     let names = ["control-1", "control-2", "control-3"];
     let mut agents: Vec<Agent<'_>> =
-        names.iter().zip(ports).map(|(node, port)| control(&place, node, port)).collect();
+        names.iter().zip(ports).map(|(node, port)| control(&env, node, port)).collect();
     agents.iter().for_each(Agent::wait_until_ready);
 
-    let listeners = listeners(&ports, 40 * 5);
+    let subscribers = start_subscribers(&ports, 40 * 5);
     eventually("the mosquitto clients are connected", || (clients(&agents[0]) == 10).then_some(()));
     let mut fleet = Fleet::start("fleet.py", &ports, 50);
-    assert_eq!(fleet.ask("publish 5")["acknowledged"], 40 * 5 * 2);
-    let got = fleet.ask("check");
+    assert_eq!(fleet.request("publish 5")["acknowledged"], 40 * 5 * 2);
+    let got = fleet.request("check");
     assert_eq!((&got["subscribers"], &got["lacking"], &got["twice"]), (&50.into(), &0.into(), &0.into()));
-    for listener in listeners {
-        let output = listener.wait_with_output().unwrap();
+    for subscriber in subscribers {
+        let output = subscriber.wait_with_output().unwrap();
         let mut lines: Vec<&[u8]> = output.stdout.trim_ascii().split(|byte| *byte == b'\n').collect();
         lines.sort_unstable();
         lines.dedup();
@@ -133,42 +133,42 @@ fn a_hundred_clients_get_what_was_acknowledged_and_no_route_outlives_its_node() 
         );
     }
 
-    assert_eq!(routes_of_others(&agents[0], names[0]), 4, "two filters on each of the two other nodes");
+    assert_eq!(remote_routes(&agents[0], names[0]), 4, "two filters on each of the two other nodes");
     agents[1].signal(Signal::TERM);
     agents[2].signal(Signal::KILL);
-    agents[1].ends_with(0);
-    within(FORGOTTEN_WITHIN, "the routes to both stopped nodes are removed", || {
-        (routes_of_others(&agents[0], names[0]) == 0).then_some(())
+    agents[1].exits_with(0);
+    within(ROUTE_REMOVAL_TIMEOUT, "the routes to both stopped nodes are removed", || {
+        (remote_routes(&agents[0], names[0]) == 0).then_some(())
     });
-    let late = fleet.ask(&format!("publish-at {} 20", ports[0]));
+    let late = fleet.request(&format!("publish-at {} 20", ports[0]));
     assert_eq!(late["acknowledged"], 40, "publishers must not wait for a node that is gone");
-    let got = fleet.ask("check");
+    let got = fleet.request("check");
     assert_eq!((&got["subscribers"], &got["lacking"], &got["twice"]), (&17.into(), &0.into(), &0.into()));
 }
 
 #[test]
-fn a_hundred_sessions_follow_their_clients_while_one_node_dies_and_one_leaves() {
-    let place = Place::new();
+fn sessions_follow_their_clients_when_one_node_dies_and_one_leaves() {
+    let env = TestEnv::new();
     let ports = free_ports::<3>();
     let names = ["control-1", "control-2", "control-3"];
     let mut agents: Vec<Agent<'_>> =
-        names.iter().zip(ports).map(|(node, port)| control(&place, node, port)).collect();
+        names.iter().zip(ports).map(|(node, port)| control(&env, node, port)).collect();
     agents.iter().for_each(Agent::wait_until_ready);
 
     let mut fleet = Fleet::start("wanderers.py", &ports, 100);
-    assert_eq!(fleet.ask("wander 3")["sessions"], 400);
+    assert_eq!(fleet.request("wander 3")["sessions"], 400);
 
     agents[2].signal(Signal::KILL);
-    let left_behind = fleet.ask(&format!("killed {}", ports[2]))["left_behind"].as_u64().unwrap();
+    let left_behind = fleet.request(&format!("killed {}", ports[2]))["left_behind"].as_u64().unwrap();
     assert!((30..40).contains(&left_behind), "{left_behind}");
-    assert_eq!(fleet.ask("wills"), serde_json::json!({ "wills": 10, "most": 1 }));
+    assert_eq!(fleet.request("wills"), serde_json::json!({ "wills": 10, "most": 1 }));
 
-    fleet.ask("wander 1");
+    fleet.request("wander 1");
     agents[1].signal(Signal::TERM);
-    fleet.ask(&format!("left {}", ports[1]));
-    agents[1].ends_with(0);
+    fleet.request(&format!("left {}", ports[1]));
+    agents[1].exits_with(0);
 
-    let got = fleet.ask("check");
+    let got = fleet.request("check");
     assert!(got["acknowledged"].as_u64().unwrap() > 1_000, "{got}");
     assert_eq!((&got["lacking"], &got["twice"]), (&0.into(), &0.into()), "{got}");
     assert_eq!(got["without_session"], 0, "{got}");

@@ -9,42 +9,42 @@ use std::process::{Child, Command, Stdio};
 
 use rustix::process::Signal;
 
-use crate::agents::{Agent, Place, eventually};
+use crate::agents::{Agent, TestEnv, eventually};
 use crate::{PYTHON, clients, control, free_ports};
 
 const GROUP: &str = "$share/press/orders/#";
 
 /// An MQTT client process that writes each received message as a line to a file.
-struct Worker {
+struct Consumer {
     child: Child,
     output: PathBuf,
 }
 
-impl Worker {
-    fn start(place: &Place, name: &str, program: &str, arguments: &[&str]) -> Self {
-        let output = place.path(name);
+impl Consumer {
+    fn start(env: &TestEnv, name: &str, program: &str, arguments: &[&str]) -> Self {
+        let output = env.path(name);
         let mut command = Command::new(program);
         let child = command.args(arguments).stdout(File::create(&output).unwrap()).spawn().unwrap();
         Self { child, output }
     }
 
-    fn mosquitto(place: &Place, name: &str, port: u16) -> Self {
+    fn mosquitto(env: &TestEnv, name: &str, port: u16) -> Self {
         let port = port.to_string();
-        let told = ["-oL", "mosquitto_sub", "-p", &port, "-i", name, "-q", "1", "-t", GROUP];
-        Self::start(place, name, "stdbuf", &told)
+        let args = ["-oL", "mosquitto_sub", "-p", &port, "-i", name, "-q", "1", "-t", GROUP];
+        Self::start(env, name, "stdbuf", &args)
     }
 
-    fn paho(place: &Place, name: &str, port: u16) -> Self {
+    fn paho(env: &TestEnv, name: &str, port: u16) -> Self {
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/worker.py");
-        Self::start(place, name, PYTHON, &[script, &port.to_string(), name, GROUP])
+        Self::start(env, name, PYTHON, &[script, &port.to_string(), name, GROUP])
     }
 
-    fn got(&self) -> Vec<String> {
+    fn received(&self) -> Vec<String> {
         fs::read_to_string(&self.output).unwrap().lines().map(str::to_owned).collect()
     }
 }
 
-impl Drop for Worker {
+impl Drop for Consumer {
     fn drop(&mut self) {
         // Killing fails if the process has already exited.
         let _ = self.child.kill();
@@ -53,16 +53,16 @@ impl Drop for Worker {
 }
 
 /// Connects a client that joins the shared subscription and then stops reading.
-fn idler(port: u16) -> TcpStream {
+fn stalled_client(port: u16) -> TcpStream {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
     let name = [&[0, 5][..], b"idler"].concat();
     let connect = [&[0x10, 17, 0, 4][..], b"MQTT", &[4, 2, 0, 0], &name].concat();
     let filter = [&[0, GROUP.len() as u8], GROUP.as_bytes()].concat();
     let subscribe = [&[0x82, filter.len() as u8 + 3, 0, 1][..], &filter, &[1]].concat();
     stream.write_all(&[connect, subscribe].concat()).unwrap();
-    let mut answers = [0; 9];
-    stream.read_exact(&mut answers).unwrap();
-    assert_eq!(answers, [0x20, 2, 0, 0, 0x90, 3, 0, 1, 1]);
+    let mut acks = [0; 9];
+    stream.read_exact(&mut acks).unwrap();
+    assert_eq!(acks, [0x20, 2, 0, 0, 0x90, 3, 0, 1, 1]);
     stream
 }
 
@@ -77,9 +77,9 @@ fn publish(port: u16, qos: &str, orders: &[String]) {
 
 /// Waits until the consumers have received `count` messages in total, and checks that there are no
 /// duplicates.
-fn all_are_done(workers: &[Worker], count: usize) {
+fn wait_for_orders(consumers: &[Consumer], count: usize) {
     eventually("the consumers have received all orders", || {
-        let mut done: Vec<String> = workers.iter().flat_map(Worker::got).collect();
+        let mut done: Vec<String> = consumers.iter().flat_map(Consumer::received).collect();
         let total = done.len();
         done.sort();
         done.dedup();
@@ -89,22 +89,22 @@ fn all_are_done(workers: &[Worker], count: usize) {
 }
 
 #[test]
-fn each_order_is_done_once_though_a_member_does_not_read_and_an_agent_is_killed() {
-    let place = Place::new();
+fn each_order_is_delivered_once_despite_a_stalled_client_and_a_killed_agent() {
+    let env = TestEnv::new();
     let ports = free_ports::<3>();
     let names = ["control-1", "control-2", "control-3"];
     let agents: Vec<Agent<'_>> =
-        names.iter().zip(ports).map(|(node, port)| control(&place, node, port)).collect();
+        names.iter().zip(ports).map(|(node, port)| control(&env, node, port)).collect();
     agents.iter().for_each(Agent::wait_until_ready);
 
-    let idler = idler(ports[1]);
-    let mut workers = Vec::new();
+    let stalled = stalled_client(ports[1]);
+    let mut consumers = Vec::new();
     for (at, port) in ports.into_iter().enumerate() {
-        workers.push(Worker::mosquitto(&place, &format!("mosquitto-{at}"), port));
-        workers.push(Worker::paho(&place, &format!("paho-{at}"), port));
+        consumers.push(Consumer::mosquitto(&env, &format!("mosquitto-{at}"), port));
+        consumers.push(Consumer::paho(&env, &format!("paho-{at}"), port));
     }
     eventually("all clients are connected", || (clients(&agents[0]) == 7).then_some(()));
-    let listed = agents[0].ask(&["topic", "ls"]).ends_with(0).out;
+    let listed = agents[0].cli(&["topic", "ls"]).exits_with(0).out;
     assert!(listed.contains(GROUP), "{listed}");
 
     let orders: Vec<String> = (0..600).map(|number| format!("order {number}")).collect();
@@ -112,14 +112,14 @@ fn each_order_is_done_once_though_a_member_does_not_read_and_an_agent_is_killed(
         publish(port, qos, orders);
     }
     // The messages that the stalled client has not acknowledged go to the other clients.
-    drop(idler);
-    all_are_done(&workers, 600);
-    let shares: Vec<usize> = workers.iter().map(|worker| worker.got().len()).collect();
+    drop(stalled);
+    wait_for_orders(&consumers, 600);
+    let shares: Vec<usize> = consumers.iter().map(|consumer| consumer.received().len()).collect();
     assert!(shares.iter().all(|share| *share > 30), "the load must be spread: {shares:?}");
 
     agents[2].signal(Signal::KILL);
     let late: Vec<String> = (0..60).map(|number| format!("late order {number}")).collect();
     publish(ports[0], "1", &late[..30]);
     publish(ports[1], "1", &late[30..]);
-    all_are_done(&workers, 660);
+    wait_for_orders(&consumers, 660);
 }

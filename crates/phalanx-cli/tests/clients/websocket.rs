@@ -8,36 +8,36 @@ use std::process::Command;
 use rcgen::{CertificateParams, KeyPair};
 
 use super::PYTHON;
-use super::agents::Place;
+use super::agents::TestEnv;
 
 /// Runs a WebSocket client that publishes to its own subscription, and returns its output.
-fn client(port: &str, proof: &[&str]) -> String {
+fn client(port: &str, credentials: &[&str]) -> String {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/websocket.py");
-    let output = Command::new(PYTHON).args([script, port]).args(proof).output().unwrap();
+    let output = Command::new(PYTHON).args([script, port]).args(credentials).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
 }
 
 #[test]
-fn a_client_comes_over_websocket_with_and_without_tls() {
-    let place = Place::new();
+fn client_connects_over_websocket_with_and_without_tls() {
+    let env = TestEnv::new();
     let key = KeyPair::generate().unwrap();
     let certificate =
         CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap().self_signed(&key).unwrap();
-    fs::write(place.path("certificate.pem"), certificate.pem()).unwrap();
-    fs::write(place.path("key.pem"), key.serialize_pem()).unwrap();
+    fs::write(env.path("certificate.pem"), certificate.pem()).unwrap();
+    fs::write(env.path("key.pem"), key.serialize_pem()).unwrap();
     let plain = ["--mqtt-websocket", "127.0.0.1:0", "--mqtt-open", "--mqtt-websocket-tls", "127.0.0.1:0"];
     let tls = ["--mqtt-certificate", "certificate.pem", "--mqtt-key", "key.pem"];
-    let control = place.agent("control-1", &[&plain[..], &tls].concat());
+    let control = env.agent("control-1", &[&plain[..], &tls].concat());
     control.wait_until_ready();
 
     let expected = "[0, 1, 125, 126, 65535, 65536, 300000]\n";
     let open = control.mqtt_port("mqtt-websocket");
     assert_eq!(client(&open, &[]), expected);
-    let password = control.ask(&["mqtt", "password", "lamp-7"]).ends_with(0).out;
-    let authority = place.path("certificate.pem");
-    let proof = [authority.to_str().unwrap(), password.trim()];
-    assert_eq!(client(&control.mqtt_port("mqtt-websocket-tls"), &proof), expected);
+    let password = control.cli(&["mqtt", "password", "lamp-7"]).exits_with(0).out;
+    let authority = env.path("certificate.pem");
+    let credentials = [authority.to_str().unwrap(), password.trim()];
+    assert_eq!(client(&control.mqtt_port("mqtt-websocket-tls"), &credentials), expected);
 
     let mut page = TcpStream::connect(format!("127.0.0.1:{open}")).unwrap();
     page.write_all(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();

@@ -18,7 +18,7 @@ pub(crate) struct Ledger {
     names: Mutex<BTreeMap<String, Possible>>,
     pub(crate) acknowledged: AtomicUsize,
     pub(crate) in_doubt: AtomicUsize,
-    pub(crate) is_over: AtomicBool,
+    pub(crate) should_stop: AtomicBool,
 }
 
 /// Opens a data set through the first socket that responds, retrying until one does.
@@ -58,20 +58,20 @@ impl Ledger {
     ) {
         let mut data = connect(&sockets, &set).await;
         let mut number = 0;
-        while number < objects || !self.is_over.load(Ordering::Relaxed) {
+        while number < objects || !self.should_stop.load(Ordering::Relaxed) {
             number += 1;
             let name = match number % 10 {
                 // Overwrite one of this writer's earlier objects.
                 7 => format!("w{writer}/{}", number / 2),
                 _ => format!("w{writer}/{number}"),
             };
-            let (wanted, kept) = if number % 20 == 9 {
+            let (wanted, result) = if number % 20 == 9 {
                 (None, data.remove(&name).await)
             } else {
                 let content = content(writer, number);
                 (Some(ObjectDigest::of(&content)), data.put(&name, content).await)
             };
-            match kept {
+            match result {
                 Ok(_) => {
                     self.acknowledged.fetch_add(1, Ordering::Relaxed);
                     self.names.lock().unwrap().insert(name, [wanted].into());

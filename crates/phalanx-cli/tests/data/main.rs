@@ -6,40 +6,40 @@
 #[path = "../program/agents.rs"]
 #[allow(dead_code, reason = "the CLI tests use more of this module")]
 mod agents;
+mod cluster;
 mod commands;
 mod damage;
 mod files;
 mod ledger;
 mod near;
 mod policies;
-mod stage;
 
 use std::time::Duration;
 
-use stage::{Losses, Stage};
+use cluster::{Cluster, Failures};
 
 /// The short variant for CI, which injects the same failures in quick succession.
 #[test]
-fn what_was_acknowledged_outlives_workers_and_a_control_node() {
-    let losses = Losses {
+fn acknowledged_writes_survive_killed_workers_and_a_control_node() {
+    let failures = Failures {
         every: Duration::from_secs(3),
-        for_long: Duration::from_secs(1),
+        downtime: Duration::from_secs(1),
         count: 4,
         objects: 300,
         replace_after: "3s",
     };
-    Stage::new(losses.replace_after).run(&losses);
+    Cluster::new(failures.replace_after).run(&failures);
 }
 
 #[test]
 #[ignore = "takes twelve minutes"]
-fn what_was_acknowledged_outlives_ten_minutes_of_losses() {
-    let losses = Losses {
+fn acknowledged_writes_survive_ten_minutes_of_failures() {
+    let failures = Failures {
         every: Duration::from_secs(20),
-        for_long: Duration::from_secs(10),
+        downtime: Duration::from_secs(10),
         count: 30,
         objects: 2_000,
         replace_after: "10s",
     };
-    Stage::new(losses.replace_after).run(&losses);
+    Cluster::new(failures.replace_after).run(&failures);
 }

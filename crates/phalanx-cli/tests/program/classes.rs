@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::agents::{Place, eventually};
+use crate::agents::{TestEnv, eventually};
 
 /// Builds a WebAssembly module whose function `run` returns `text`.
 fn module(text: &str) -> Vec<u8> {
@@ -17,49 +17,49 @@ fn module(text: &str) -> Vec<u8> {
 }
 
 #[test]
-fn code_is_pushed_called_switched_and_rolled_back() {
-    let place = Place::new();
-    let key = place.run(&["class", "keygen", "build.key"]).ends_with(0).out.trim().to_owned();
-    place.run(&["class", "keygen", "build.key"]).ends_with(1);
-    place.run(&["class", "keygen", "other.key"]).ends_with(0);
-    let control = place.agent("control-1", &[]);
+fn modules_are_pushed_called_switched_and_rolled_back() {
+    let env = TestEnv::new();
+    let key = env.run(&["class", "keygen", "build.key"]).exits_with(0).out.trim().to_owned();
+    env.run(&["class", "keygen", "build.key"]).exits_with(1);
+    env.run(&["class", "keygen", "other.key"]).exits_with(0);
+    let control = env.agent("control-1", &[]);
     control.wait_until_ready();
     let (listen, signer) = (control.listen(), format!("build={key}"));
-    let told = ["--role", "worker", "--worker-credential-file", "worker", "--discover", &listen];
-    let worker = place.agent("worker-1", &[&told[..], &["--drivers.wasm.signers", &signer]].concat());
+    let role = ["--role", "worker", "--worker-credential-file", "worker", "--discover", &listen];
+    let worker = env.agent("worker-1", &[&role[..], &["--drivers.wasm.signers", &signer]].concat());
     worker.wait_until_ready();
     for version in ["one", "two"] {
-        fs::write(place.path(version), module(version)).unwrap();
+        fs::write(env.path(version), module(version)).unwrap();
     }
     let push = |version: &str, key: &str| {
-        control.ask(&["class", "push", "worker-1", "greet", version, "--version", version, "--key", key])
+        control.cli(&["class", "push", "worker-1", "greet", version, "--version", version, "--key", key])
     };
-    let call = || control.ask(&["class", "call", "worker-1", "greet", "run"]).ends_with(0).out;
+    let call = || control.cli(&["class", "call", "worker-1", "greet", "run"]).exits_with(0).out;
     eventually("the worker is known", || (push("one", "build.key").code == 0).then_some(()));
     assert_eq!(call(), "one");
-    let refused = push("two", "other.key").ends_with(1);
+    let refused = push("two", "other.key").exits_with(1);
     assert!(refused.err.contains("policy does not allow the key"), "{refused:?}");
-    push("two", "build.key").ends_with(0);
+    push("two", "build.key").exits_with(0);
     assert_eq!(call(), "one", "a new version is not the default until it is switched to");
     let later = ["class", "call", "worker-1", "greet", "run", "--version", "two", "-o", "json"];
-    let later = control.ask(&later).json();
+    let later = control.cli(&later).json();
     assert_eq!((&later["output"], &later["version"]), (&"two".into(), &"two".into()), "{later:#}");
 
-    control.ask(&["class", "switch", "worker-1", "greet", "two"]).ends_with(0);
+    control.cli(&["class", "switch", "worker-1", "greet", "two"]).exits_with(0);
     assert_eq!(call(), "two");
-    let back = control.ask(&["class", "rollback", "worker-1", "greet", "-o", "json"]).json();
+    let back = control.cli(&["class", "rollback", "worker-1", "greet", "-o", "json"]).json();
     assert_eq!(back["default"], "one", "{back:#}");
     assert_eq!(call(), "one");
-    control.ask(&["class", "rm", "worker-1", "greet", "two"]).ends_with(0);
-    let listed = control.ask(&["class", "ls", "worker-1", "-o", "json"]).json();
+    control.cli(&["class", "rm", "worker-1", "greet", "two"]).exits_with(0);
+    let listed = control.cli(&["class", "ls", "worker-1", "-o", "json"]).json();
     assert_eq!(listed[0]["versions"].as_array().unwrap().len(), 1, "{listed:#}");
-    let absent = control.ask(&["class", "call", "worker-1", "greet", "walk"]).ends_with(1);
+    let absent = control.cli(&["class", "call", "worker-1", "greet", "walk"]).exits_with(1);
     assert!(absent.err.contains("no function with that name"), "{absent:?}");
-    control.ask(&["class", "rollback", "worker-1", "nothing"]).ends_with(3);
-    fs::write(place.path("broken"), "no module").unwrap();
-    let broken = push("broken", "build.key").ends_with(1);
+    control.cli(&["class", "rollback", "worker-1", "nothing"]).exits_with(3);
+    fs::write(env.path("broken"), "no module").unwrap();
+    let broken = push("broken", "build.key").exits_with(1);
     assert!(broken.err.contains("invalid module"), "{broken:?}");
-    let listed = control.ask(&["task", "ls", "--all", "-o", "json"]).json();
+    let listed = control.cli(&["task", "ls", "--all", "-o", "json"]).json();
     let mut tasks = listed["tasks"].as_array().unwrap().iter();
     let pushed = tasks.find(|task| task["program"][2] == "broken").unwrap_or_else(|| panic!("{listed:#}"));
     let end = pushed["end"].as_str().unwrap();

@@ -9,7 +9,7 @@ use std::thread::spawn;
 
 use serde_json::Value;
 
-use crate::agents::{Place, eventually};
+use crate::agents::{TestEnv, eventually};
 use crate::workers::Cluster;
 
 /// A job whose health check passes if the file named by `$FILE` exists. Each check appends a line to
@@ -41,13 +41,13 @@ fn job_with(check: &str) -> String {
     format!("{head}{check}\n{rest}").replace("count = 2", "count = 1")
 }
 
-fn apply(place: &Place, cluster: &Cluster<'_>, job: &str) {
-    fs::write(place.path("web.toml"), job).unwrap();
-    cluster.ask(&["job", "apply", "web.toml"]).ends_with(0);
+fn apply(env: &TestEnv, cluster: &Cluster<'_>, job: &str) {
+    fs::write(env.path("web.toml"), job).unwrap();
+    cluster.cli(&["job", "apply", "web.toml"]).exits_with(0);
 }
 
 fn described(cluster: &Cluster<'_>) -> Value {
-    cluster.ask(&["job", "describe", "web", "-o", "json"]).json()
+    cluster.cli(&["job", "describe", "web", "-o", "json"]).json()
 }
 
 /// Returns the number of instances that are running this task version.
@@ -57,132 +57,137 @@ fn running(job: &Value, task_version: u64) -> usize {
 }
 
 /// Waits until an instance has failed, and returns the reason.
-fn failed(cluster: &Cluster<'_>) -> String {
+fn wait_for_failure(cluster: &Cluster<'_>) -> String {
     eventually("a task fails its check", || {
         let job = described(cluster);
         let mut instances = job["instances"].as_array().unwrap().iter();
-        let failed = instances.find(|instance| instance["state"] == "failed")?;
-        Some(failed["ended"].as_array().unwrap().last().unwrap()["reason"].as_str().unwrap().to_owned())
+        let wait_for_failure = instances.find(|instance| instance["state"] == "failed")?;
+        Some(
+            wait_for_failure["ended"].as_array().unwrap().last().unwrap()["reason"]
+                .as_str()
+                .unwrap()
+                .to_owned(),
+        )
     })
 }
 
 #[test]
-fn an_update_goes_on_once_the_new_task_has_passed_its_check() {
-    let place = Place::new();
-    let cluster = Cluster::start(&place);
-    fs::write(place.path("work/one"), "").unwrap();
-    fs::write(place.path("web.toml"), JOB).unwrap();
-    let applied = cluster.ask(&["job", "apply", "web.toml", "--wait=1m"]).ends_with(0);
+fn update_continues_once_the_new_task_passes_its_check() {
+    let env = TestEnv::new();
+    let cluster = Cluster::start(&env);
+    fs::write(env.path("work/one"), "").unwrap();
+    fs::write(env.path("web.toml"), JOB).unwrap();
+    let applied = cluster.cli(&["job", "apply", "web.toml", "--wait=1m"]).exits_with(0);
     assert_eq!(running(&described(&cluster), 1), 2, "{applied:?}");
-    let shown = cluster.ask(&["job", "describe", "web"]).ends_with(0).out;
+    let shown = cluster.cli(&["job", "describe", "web"]).exits_with(0).out;
     assert!(shown.contains("\nhealth    sh -c echo look") && !shown.contains("\nwhere"), "{shown}");
-    let file = cluster.ask(&["job", "show", "web"]).ends_with(0);
+    let file = cluster.cli(&["job", "show", "web"]).exits_with(0);
     assert!(file.err.is_empty() && file.out.contains("\n[health]\ncommand = "), "{file:?}");
 
-    apply(&place, &cluster, &JOB.replace("\"one\"", "\"two\""));
+    apply(&env, &cluster, &JOB.replace("\"one\"", "\"two\""));
     eventually("the new task has been checked five times", || {
-        let looks = fs::read_to_string(place.path("work/looks-two")).unwrap_or_default();
-        (looks.lines().count() >= 5).then_some(())
+        let checks = fs::read_to_string(env.path("work/looks-two")).unwrap_or_default();
+        (checks.lines().count() >= 5).then_some(())
     });
     let job = described(&cluster);
     assert_eq!((running(&job, 1), running(&job, 2)), (1, 1), "{job:#}");
-    cluster.ask(&["job", "apply", "web.toml", "--wait=1s"]).ends_with(1);
-    fs::write(place.path("work/two"), "").unwrap();
+    cluster.cli(&["job", "apply", "web.toml", "--wait=1s"]).exits_with(1);
+    fs::write(env.path("work/two"), "").unwrap();
     eventually("the other instance is updated", || (running(&described(&cluster), 2) == 2).then_some(()));
 
     // Without a start period, the first new task fails, and the other instance is not replaced.
-    apply(&place, &cluster, &JOB.replace("\"one\"", "\"three\"").replace("\"1h\"", "\"0s\""));
-    let why = failed(&cluster);
+    apply(&env, &cluster, &JOB.replace("\"one\"", "\"three\"").replace("\"1h\"", "\"0s\""));
+    let why = wait_for_failure(&cluster);
     assert!(
         why.starts_with("its health check (sh -c echo look") && why.contains("has failed 2 times"),
         "{why}"
     );
     assert!(why.ends_with(": exit code 4: no three"), "{why}");
-    assert!(cluster.ask(&["job", "describe", "web"]).out.contains("no three"));
+    assert!(cluster.cli(&["job", "describe", "web"]).out.contains("no three"));
     assert_eq!(running(&described(&cluster), 2), 1);
 }
 
 /// Returns the number of processes that have this command-line argument.
-fn processes_with(word: &str) -> usize {
-    let has_it = |entry: &fs::DirEntry| {
+fn processes_with(wanted: &str) -> usize {
+    let matches = |entry: &fs::DirEntry| {
         // A process may exit while its entry is being read.
         let line = fs::read(entry.path().join("cmdline")).unwrap_or_default();
-        line.split(|byte| *byte == 0).any(|argument| argument == word.as_bytes())
+        line.split(|byte| *byte == 0).any(|argument| argument == wanted.as_bytes())
     };
-    fs::read_dir("/proc").unwrap().flatten().filter(has_it).count()
+    fs::read_dir("/proc").unwrap().flatten().filter(matches).count()
 }
 
 #[test]
-fn a_check_that_hangs_or_floods_is_ended_with_all_that_it_has_started() {
-    let place = Place::new();
-    let cluster = Cluster::start(&place);
+fn hanging_or_flooding_check_is_killed_with_its_children() {
+    let env = TestEnv::new();
+    let cluster = Cluster::start(&env);
     let seconds = format!("86400.{}", std::process::id());
     for command in [format!("sleep {seconds} & sleep {seconds}"), format!("sleep {seconds} & cat /dev/zero")]
     {
         let check = format!("command = [\"sh\", \"-c\", \"{command}\"]");
-        apply(&place, &cluster, &job_with(&check).replace("\"1m\"", "\"300ms\""));
-        assert!(failed(&cluster).ends_with("no response within 300ms"));
+        apply(&env, &cluster, &job_with(&check).replace("\"1m\"", "\"300ms\""));
+        assert!(wait_for_failure(&cluster).ends_with("no response within 300ms"));
         eventually("all processes of the check have exited", || {
             (processes_with(&seconds) == 0).then_some(())
         });
-        cluster.ask(&["job", "rm", "web", "--wait=1m"]).ends_with(0);
+        cluster.cli(&["job", "rm", "web", "--wait=1m"]).exits_with(0);
     }
-    apply(&place, &cluster, &job_with("command = [\"nothing\"]"));
-    let why = failed(&cluster);
+    apply(&env, &cluster, &job_with("command = [\"nothing\"]"));
+    let why = wait_for_failure(&cluster);
     assert!(why.contains("not started") && why.contains("does not allow the program \"nothing\""), "{why}");
 }
 
 /// Starts an HTTP server that reports healthy until the returned flag is cleared. Also returns its port.
 fn server() -> (u16, Arc<AtomicBool>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (port, is_well) = (listener.local_addr().unwrap().port(), Arc::new(AtomicBool::new(true)));
-    let says = is_well.clone();
+    let (port, is_healthy) = (listener.local_addr().unwrap().port(), Arc::new(AtomicBool::new(true)));
+    let flag = is_healthy.clone();
     spawn(move || {
         for stream in listener.incoming() {
             let mut stream = stream.unwrap();
             let mut line = String::new();
             // A client that only probes the port sends no request.
             let _ = BufReader::new(stream.try_clone().unwrap()).read_line(&mut line);
-            let is_well = says.load(Ordering::Relaxed) && line.starts_with("GET /health HTTP/1.1");
-            let status = if is_well { "200 OK" } else { "503 Service Unavailable" };
+            let is_healthy = flag.load(Ordering::Relaxed) && line.starts_with("GET /health HTTP/1.1");
+            let status = if is_healthy { "200 OK" } else { "503 Service Unavailable" };
             let _ = write!(stream, "HTTP/1.1 {status}\r\nContent-Length: 0\r\n\r\n");
         }
     });
-    (port, is_well)
+    (port, is_healthy)
 }
 
 #[test]
-fn a_task_whose_server_is_not_well_any_more_fails() {
-    let place = Place::new();
-    let cluster = Cluster::start(&place);
-    let (port, is_well) = server();
+fn task_fails_when_its_http_check_starts_failing() {
+    let env = TestEnv::new();
+    let cluster = Cluster::start(&env);
+    let (port, is_healthy) = server();
     let check = job_with(&format!("http = \"{port}/health\"")).replace("\"1m\"", "\"30s\"");
-    apply(&place, &cluster, &check);
+    apply(&env, &cluster, &check);
     eventually("the task is running", || (running(&described(&cluster), 1) == 1).then_some(()));
-    is_well.store(false, Ordering::Relaxed);
-    let why = failed(&cluster);
-    let told = format!(
+    is_healthy.store(false, Ordering::Relaxed);
+    let why = wait_for_failure(&cluster);
+    let expected = format!(
         "its health check (http {port}/health) has failed 2 times in a row: HTTP/1.1 503 Service Unavailable"
     );
-    assert_eq!(why, told);
+    assert_eq!(why, expected);
 }
 
 #[test]
-fn a_program_that_is_kept_is_looked_at_by_the_next_process_of_its_agent() {
-    let place = Place::new();
-    let mut cluster = Cluster::start(&place);
-    fs::write(place.path("work/one"), "").unwrap();
+fn health_check_of_a_kept_program_resumes_after_an_agent_restart() {
+    let env = TestEnv::new();
+    let mut cluster = Cluster::start(&env);
+    fs::write(env.path("work/one"), "").unwrap();
     apply(
-        &place,
+        &env,
         &cluster,
         &JOB.replace("count = 2", "count = 1").replace("[process]", "[process]\nkeep = true"),
     );
-    let looks = || fs::read_to_string(place.path("work/looks-one")).unwrap_or_default().lines().count();
-    eventually("the check has run", || (looks() > 0).then_some(()));
-    cluster.restart_worker(&place);
-    let before = looks();
-    eventually("the check runs again", || (looks() > before + 1).then_some(()));
-    fs::remove_file(place.path("work/one")).unwrap();
-    let why = failed(&cluster);
+    let checks = || fs::read_to_string(env.path("work/looks-one")).unwrap_or_default().lines().count();
+    eventually("the check has run", || (checks() > 0).then_some(()));
+    cluster.restart_worker(&env);
+    let before = checks();
+    eventually("the check runs again", || (checks() > before + 1).then_some(()));
+    fs::remove_file(env.path("work/one")).unwrap();
+    let why = wait_for_failure(&cluster);
     assert!(why.ends_with(": exit code 4: no one"), "{why}");
 }

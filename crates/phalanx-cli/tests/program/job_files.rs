@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::agents::{Place, eventually};
+use crate::agents::{TestEnv, eventually};
 use crate::workers::Cluster;
 
 const JOB: &str = r#"
@@ -17,19 +17,19 @@ environment = { "A B" = "c" }
 "#;
 
 #[test]
-fn a_job_is_compared_given_back_and_read_along() {
-    let place = Place::new();
-    let cluster = Cluster::start(&place);
-    fs::write(place.path("web.toml"), JOB).unwrap();
-    let would = cluster.ask(&["job", "apply", "web.toml", "--dry-run"]).ends_with(0).out;
+fn job_is_diffed_shown_and_its_logs_are_followed() {
+    let env = TestEnv::new();
+    let cluster = Cluster::start(&env);
+    fs::write(env.path("web.toml"), JOB).unwrap();
+    let diff = cluster.cli(&["job", "apply", "web.toml", "--dry-run"]).exits_with(0).out;
     assert!(
-        would.contains("\n+program = \"sh\"\n") && would.ends_with("\nshop/web would be created.\n"),
-        "{would}"
+        diff.contains("\n+program = \"sh\"\n") && diff.ends_with("\nshop/web would be created.\n"),
+        "{diff}"
     );
-    cluster.ask(&["job", "show", "shop/web"]).ends_with(3);
+    cluster.cli(&["job", "show", "shop/web"]).exits_with(3);
 
-    cluster.ask(&["job", "apply", "web.toml"]).ends_with(0);
-    let followed = cluster.ask(&["job", "logs", "-f", "shop/web"]).ends_with(0).out;
+    cluster.cli(&["job", "apply", "web.toml"]).exits_with(0);
+    let followed = cluster.cli(&["job", "logs", "-f", "shop/web"]).exits_with(0).out;
     let mut lines: Vec<&str> = followed.lines().collect();
     lines.sort_unstable();
     assert_eq!(
@@ -43,22 +43,22 @@ fn a_job_is_compared_given_back_and_read_along() {
             "shop/web#1 | up"
         ]
     );
-    let read = cluster.ask(&["job", "logs", "shop/web", "-o", "json"]).ends_with(0).out;
+    let read = cluster.cli(&["job", "logs", "shop/web", "-o", "json"]).exits_with(0).out;
     assert!(read.lines().all(|line| line.contains("\"instance\":\"[")), "{read}");
 
-    let file = cluster.ask(&["job", "show", "shop/web"]).ends_with(0);
+    let file = cluster.cli(&["job", "show", "shop/web"]).exits_with(0);
     assert!(file.err.is_empty() && file.out.contains("\n\"A B\" = \"c\"\n"), "{file:?}");
-    fs::write(place.path("again.toml"), &file.out).unwrap();
-    let same = || cluster.ask(&["job", "apply", "again.toml", "--dry-run"]).ends_with(0).out;
+    fs::write(env.path("again.toml"), &file.out).unwrap();
+    let same = || cluster.cli(&["job", "apply", "again.toml", "--dry-run"]).exits_with(0).out;
     assert_eq!(same(), "shop/web is unchanged.\n");
-    fs::write(place.path("again.toml"), file.out.replace("count = 2", "count = 3")).unwrap();
+    fs::write(env.path("again.toml"), file.out.replace("count = 2", "count = 3")).unwrap();
     let more = same();
     assert!(more.contains("\n-count = 2\n+count = 3\n"), "{more}");
     assert!(more.ends_with("shop/web would be updated, and its tasks would keep running.\n"), "{more}");
-    let changed = cluster.ask(&["job", "apply", "again.toml", "--dry-run", "-o", "json"]).json();
+    let changed = cluster.cli(&["job", "apply", "again.toml", "--dry-run", "-o", "json"]).json();
     assert_eq!((&changed["name"], &changed["change"]), (&"shop/web".into(), &"update".into()));
     // The dry runs must not have changed the job.
-    let version = || cluster.ask(&["job", "describe", "shop/web", "-o", "json"]).json()["version"].clone();
+    let version = || cluster.cli(&["job", "describe", "shop/web", "-o", "json"]).json()["version"].clone();
     eventually("the job is still at version 1", || Some(version()).filter(|version| *version == 1));
 }
 
@@ -78,11 +78,11 @@ every = "100ms"
 program = "sh"
 arguments = ["-c", "trap 'exit 0' TERM; echo $PHALANX_JOB $PHALANX_INSTANCE $PHALANX_ATTEMPT >> runs; sleep 600 & wait"]
 "#;
-    let place = Place::new();
-    let cluster = Cluster::start(&place);
-    fs::write(place.path("report.toml"), job).unwrap();
-    cluster.ask(&["job", "apply", "report.toml"]).ends_with(0);
-    let read = |name: &str| fs::read_to_string(place.path("work").join(name)).unwrap_or_default();
+    let env = TestEnv::new();
+    let cluster = Cluster::start(&env);
+    fs::write(env.path("report.toml"), job).unwrap();
+    cluster.cli(&["job", "apply", "report.toml"]).exits_with(0);
+    let read = |name: &str| fs::read_to_string(env.path("work").join(name)).unwrap_or_default();
     let runs =
         eventually("two attempts have run", || Some(read("runs")).filter(|runs| runs.lines().count() > 1));
     let attempt = |line: &str| line.strip_prefix("shop/report 0 ")?.parse().ok();
@@ -93,10 +93,10 @@ arguments = ["-c", "trap 'exit 0' TERM; echo $PHALANX_JOB $PHALANX_INSTANCE $PHA
     });
     eventually("the reason is shown", || {
         cluster
-            .ask(&["job", "describe", "shop/report"])
+            .cli(&["job", "describe", "shop/report"])
             .out
             .contains("exceeded its timeout of 1s")
             .then_some(())
     });
-    assert!(cluster.ask(&["job", "show", "shop/report"]).ends_with(0).out.contains("\ntimeout = \"1s\"\n"));
+    assert!(cluster.cli(&["job", "show", "shop/report"]).exits_with(0).out.contains("\ntimeout = \"1s\"\n"));
 }

@@ -4,18 +4,18 @@ use std::fs;
 
 use serde_json::Value;
 
-use crate::agents::{Place, eventually};
+use crate::agents::{TestEnv, eventually};
 use crate::workers::Cluster;
 
-fn write(place: &Place, count: u32, script: &str, policies: &str) {
+fn write(env: &TestEnv, count: u32, script: &str, policies: &str) {
     let job = format!(
         "name = 'job'\ncount = {count}\n{policies}\n[process]\nprogram = 'sh'\narguments = ['-c', '{script}']\n"
     );
-    fs::write(place.path("job.toml"), job).unwrap();
+    fs::write(env.path("job.toml"), job).unwrap();
 }
 
 fn described(cluster: &Cluster<'_>) -> Value {
-    cluster.ask(&["job", "describe", "job", "-o", "json"]).json()
+    cluster.cli(&["job", "describe", "job", "-o", "json"]).json()
 }
 
 fn attempts(cluster: &Cluster<'_>) -> Vec<u64> {
@@ -30,79 +30,79 @@ fn attempts(cluster: &Cluster<'_>) -> Vec<u64> {
 
 #[test]
 fn a_failed_job_is_visible_and_only_its_failed_instances_are_retried() {
-    let place = Place::new();
-    let cluster = Cluster::start(&place);
+    let env = TestEnv::new();
+    let cluster = Cluster::start(&env);
     let script = "echo try $PHALANX_ATTEMPT; [ $PHALANX_INSTANCE = 0 ] || [ $PHALANX_ATTEMPT -gt 2 ]";
-    write(&place, 2, script, "restart = { restarts-max = 1, pause-initial = '100ms' }");
-    cluster.ask(&["job", "apply", "job.toml"]).ends_with(0);
-    let waited = cluster.ask(&["job", "wait", "job"]).ends_with(1);
+    write(&env, 2, script, "restart = { restarts-max = 1, pause-initial = '100ms' }");
+    cluster.cli(&["job", "apply", "job.toml"]).exits_with(0);
+    let waited = cluster.cli(&["job", "wait", "job"]).exits_with(1);
     assert!(
         waited.err.contains("instance [1] has failed and will not restart: exited with code 1"),
         "{waited:?}"
     );
-    assert_eq!(cluster.ask(&["job", "ls", "-o", "json"]).json()[0]["status"], "failed");
-    let doctor = cluster.ask(&["doctor"]);
+    assert_eq!(cluster.cli(&["job", "ls", "-o", "json"]).json()[0]["status"], "failed");
+    let doctor = cluster.cli(&["doctor"]);
     assert!(doctor.out.contains("Job job has failed"), "{doctor:?}");
     assert_eq!(
-        cluster.ask(&["job", "logs", "job", "--failed"]).ends_with(0).out,
+        cluster.cli(&["job", "logs", "job", "--failed"]).exits_with(0).out,
         "job#1 | try 1\njob#1 | try 2\n"
     );
 
-    cluster.ask(&["job", "start", "job"]).ends_with(0);
-    cluster.ask(&["job", "wait", "job"]).ends_with(0);
+    cluster.cli(&["job", "start", "job"]).exits_with(0);
+    cluster.cli(&["job", "wait", "job"]).exits_with(0);
     assert_eq!(attempts(&cluster), [1, 3]);
-    cluster.ask(&["job", "restart", "job"]).ends_with(0);
-    cluster.ask(&["job", "wait", "job"]).ends_with(0);
+    cluster.cli(&["job", "restart", "job"]).exits_with(0);
+    cluster.cli(&["job", "wait", "job"]).exits_with(0);
     assert_eq!(attempts(&cluster), [2, 4]);
-    cluster.ask(&["job", "wait", "other"]).ends_with(3);
+    cluster.cli(&["job", "wait", "other"]).exits_with(3);
 }
 
 #[test]
 fn a_paused_update_fails_the_wait_and_a_rollback_replaces_only_the_bad_instance() {
-    let place = Place::new();
-    let cluster = Cluster::start(&place);
+    let env = TestEnv::new();
+    let cluster = Cluster::start(&env);
     let apply = |script, healthy_after| {
         let policies =
             format!("restart = {{ pause-initial = '1m' }}\nupdate = {{ healthy-after = '{healthy_after}' }}");
-        write(&place, 3, script, &policies);
-        cluster.ask(&["job", "apply", "job.toml", "--wait=1m"])
+        write(&env, 3, script, &policies);
+        cluster.cli(&["job", "apply", "job.toml", "--wait=1m"])
     };
-    apply("exec sleep 600", "1m").ends_with(0);
-    let paused = apply("echo no database; exit 3", "1m").ends_with(1);
+    apply("exec sleep 600", "1m").exits_with(0);
+    let paused = apply("echo no database; exit 3", "1m").exits_with(1);
     assert!(paused.err.contains("the update is paused") && paused.err.contains("code 3"), "{paused:?}");
-    let listed = cluster.ask(&["job", "ls", "-o", "json"]).json();
+    let listed = cluster.cli(&["job", "ls", "-o", "json"]).json();
     assert_eq!((&listed[0]["status"], &listed[0]["running"]), (&"paused".into(), &2.into()), "{listed:#}");
-    assert!(cluster.ask(&["doctor"]).out.contains("the update is paused"));
-    assert_eq!(cluster.ask(&["job", "logs", "job"]).ends_with(0).out, "job#0 | no database\n");
+    assert!(cluster.cli(&["doctor"]).out.contains("the update is paused"));
+    assert_eq!(cluster.cli(&["job", "logs", "job"]).exits_with(0).out, "job#0 | no database\n");
 
-    apply("exec sleep 600", "100ms").ends_with(0);
+    apply("exec sleep 600", "100ms").exits_with(0);
     assert_eq!((&described(&cluster)["status"], attempts(&cluster)), (&"placed".into(), vec![3, 1, 1]));
 }
 
 #[test]
 fn instances_without_a_worker_are_listed_and_a_wait_can_time_out() {
-    let place = Place::new();
-    let cluster = Cluster::start(&place);
-    write(&place, 2, "true", "where = 'moon'");
-    cluster.ask(&["job", "apply", "job.toml"]).ends_with(0);
+    let env = TestEnv::new();
+    let cluster = Cluster::start(&env);
+    write(&env, 2, "true", "where = 'moon'");
+    cluster.cli(&["job", "apply", "job.toml"]).exits_with(0);
     assert_eq!(attempts(&cluster), [1, 1]);
-    let waited = cluster.ask(&["job", "wait", "job", "--timeout", "1s"]).ends_with(1);
+    let waited = cluster.cli(&["job", "wait", "job", "--timeout", "1s"]).exits_with(1);
     assert!(waited.err.contains("timed out after 1s"), "{waited:?}");
-    cluster.ask(&["job", "scale", "job", "0"]).ends_with(0);
+    cluster.cli(&["job", "scale", "job", "0"]).exits_with(0);
     eventually("the job needs no task", || (described(&cluster)["status"] == "placed").then_some(()));
 }
 
 #[test]
 fn a_wait_fails_if_its_update_is_stopped() {
-    let place = Place::new();
-    let cluster = Cluster::start(&place);
-    write(&place, 1, "exec sleep 600", "update = { healthy-after = '10m' }");
-    cluster.ask(&["job", "apply", "job.toml", "--wait=1m"]).ends_with(0);
+    let env = TestEnv::new();
+    let cluster = Cluster::start(&env);
+    write(&env, 1, "exec sleep 600", "update = { healthy-after = '10m' }");
+    cluster.cli(&["job", "apply", "job.toml", "--wait=1m"]).exits_with(0);
     std::thread::scope(|scope| {
-        let restart = scope.spawn(|| cluster.ask(&["job", "restart", "job", "--wait=1m"]));
+        let restart = scope.spawn(|| cluster.cli(&["job", "restart", "job", "--wait=1m"]));
         eventually("the update has begun", || (described(&cluster)["status"] == "updating").then_some(()));
-        cluster.ask(&["job", "stop", "job"]).ends_with(0);
-        let restarted = restart.join().unwrap().ends_with(1);
+        cluster.cli(&["job", "stop", "job"]).exits_with(0);
+        let restarted = restart.join().unwrap().exits_with(1);
         assert!(restarted.err.contains("was stopped by another command"), "{restarted:?}");
     });
 }

@@ -3,8 +3,8 @@
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::agents::{Place, eventually};
-use crate::workers::at_control;
+use crate::agents::{TestEnv, eventually};
+use crate::workers::via_control;
 
 /// The trace ID that the caller passes in `TRACEPARENT`.
 const TRACE: &str = "0af7651916cd43dd8448eb211c80319c";
@@ -19,19 +19,19 @@ fn lines(log: &str) -> Vec<Value> {
 }
 
 #[test]
-fn each_line_is_an_object_with_the_trace_of_its_handler() {
-    let mut place = Place::new();
-    place.variables = vec![("TRACEPARENT", format!("00-{TRACE}-b7ad6b7169203331-01"))];
+fn log_lines_are_json_objects_with_the_handler_trace() {
+    let mut env = TestEnv::new();
+    env.variables = vec![("TRACEPARENT", format!("00-{TRACE}-b7ad6b7169203331-01"))];
     let json = ["--log-format", "json"];
-    let mut control = place.agent("control-1", &json);
+    let mut control = env.agent("control-1", &json);
     control.wait_until_ready();
     let listen = control.listen();
-    let told = ["--role", "worker", "--worker-credential-file", "worker", "--discover", &listen];
+    let role = ["--role", "worker", "--worker-credential-file", "worker", "--discover", &listen];
     let allows = ["--drivers.process.programs", "true", "--drivers.process.roots", "/usr"];
-    let worker = place
-        .agent("worker-1", &[&told[..], &json, &allows, &["--drivers.process.memory-max", "8GiB"]].concat());
+    let worker = env
+        .agent("worker-1", &[&role[..], &json, &allows, &["--drivers.process.memory-max", "8GiB"]].concat());
     worker.wait_until_ready();
-    place.run(&at_control(&["exec", "worker-1"], &["true"])).ends_with(0);
+    env.run(&via_control(&["exec", "worker-1"], &["true"])).exits_with(0);
     let warning = eventually("the worker warns about the memory limit", || {
         lines(&worker.log())
             .into_iter()
@@ -44,13 +44,13 @@ fn each_line_is_an_object_with_the_trace_of_its_handler() {
     assert_eq!(start["fields"]["cluster"], "media", "{start}");
     assert_eq!(start["trace_id"], Value::Null, "{start}");
     control.signal(Signal::TERM);
-    control.ends_with(0);
+    control.exits_with(0);
     lines(&control.log());
 }
 
 #[test]
-fn why_an_agent_does_not_start_is_an_object_too() {
-    let place = Place::new();
+fn startup_error_is_logged_as_json() {
+    let env = TestEnv::new();
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let probe = taken.local_addr().unwrap().to_string();
     let agent = [
@@ -64,8 +64,8 @@ fn why_an_agent_does_not_start_is_an_object_too() {
         "--log-format",
         "json",
     ];
-    let said = place.run(&[&agent[..], &["--probe", &probe]].concat()).ends_with(1);
-    let lines = lines(&said.err);
+    let output = env.run(&[&agent[..], &["--probe", &probe]].concat()).exits_with(1);
+    let lines = lines(&output.err);
     let last = lines.last().unwrap();
     assert!(last["message"].as_str().unwrap().contains(&probe), "{last}");
     assert_eq!(last["level"], "ERROR");

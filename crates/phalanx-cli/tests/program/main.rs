@@ -8,27 +8,31 @@
     allow(dead_code, reason = "long-running commands are tested only with all drivers enabled")
 )]
 mod agents;
-mod alone;
 #[cfg(all(feature = "kv", feature = "files", feature = "process", feature = "wasm"))]
 mod classes;
 mod cluster;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
-mod codes;
+mod cluster_view;
+mod connection_errors;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
-mod copies;
+mod cp;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod debug;
 mod doctor;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
-mod ends;
+mod escaping;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
-mod guards;
+mod exit_codes;
+#[cfg(all(feature = "kv", feature = "files", feature = "process"))]
+mod exit_status;
+#[cfg(all(feature = "kv", feature = "files", feature = "process"))]
+mod hardening;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod health;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod http;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
-mod invited;
+mod invitations;
 mod job_files;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod job_outcomes;
@@ -36,13 +40,13 @@ mod job_outcomes;
 mod jobs;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod json_logs;
+#[cfg(all(feature = "kv", feature = "files", feature = "process"))]
+mod kv;
 mod logs;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod manual;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
-mod namesakes;
-#[cfg(all(feature = "kv", feature = "files", feature = "process"))]
-mod new_secret;
+mod name_conflicts;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod nodes;
 mod operators;
@@ -58,24 +62,20 @@ mod provision;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod reload;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
-mod rolling;
+mod rolling_restart;
+#[cfg(all(feature = "kv", feature = "files", feature = "process"))]
+mod secret_rotation;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod secrets;
-#[cfg(all(feature = "kv", feature = "files", feature = "process"))]
-mod small_data;
+mod standalone;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod stored;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod tables;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod terminals;
-#[cfg(all(feature = "kv", feature = "files", feature = "process"))]
-mod texts;
 mod topics;
 #[cfg(all(feature = "kv", feature = "files", feature = "process", feature = "otlp"))]
 mod traces;
-mod unreached;
-#[cfg(all(feature = "kv", feature = "files", feature = "process"))]
-mod whole;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod workers;

@@ -15,7 +15,7 @@ use crate::agents::within;
 use crate::page::{Part, Step, When, is_as_shown, pages, parts};
 
 /// The timeout for one command, long enough for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The MQTT port that the manual uses. The test substitutes a free port, because this one may be in use.
 const MQTT_PORT: &str = "1883";
@@ -31,8 +31,8 @@ fn script(steps: &mut Vec<Step>) -> String {
     let all: Vec<Part> = pages().iter().flat_map(|(name, text)| parts(name, text)).collect();
     let mut script = String::new();
     for now in [When::InTurn, When::Last] {
-        for part in &all {
-            match part {
+        for block_or_file in &all {
+            match block_or_file {
                 Part::File { name, text } if now == When::InTurn => {
                     writeln!(script, "cat >{name} <<'END OF FILE'\n{text}END OF FILE").unwrap();
                 }
@@ -60,17 +60,17 @@ fn script(steps: &mut Vec<Step>) -> String {
 struct Shell(Child);
 
 impl Shell {
-    fn start(folder: &Path, script: &str) -> Self {
-        fs::create_dir(folder.join("step-output")).unwrap();
-        fs::write(folder.join("script"), script).unwrap();
+    fn start(dir: &Path, script: &str) -> Self {
+        fs::create_dir(dir.join("step-output")).unwrap();
+        fs::write(dir.join("script"), script).unwrap();
         let program = Path::new(env!("CARGO_BIN_EXE_phalanx")).parent().unwrap();
         let path = format!("{}:{}", program.display(), std::env::var("PATH").unwrap());
         let mut command = Command::new("sh");
         for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("PHALANX_")) {
             command.env_remove(name);
         }
-        command.arg("script").current_dir(folder).env("PATH", path).env("XDG_RUNTIME_DIR", folder);
-        command.env("XDG_CONFIG_HOME", folder.join("settings"));
+        command.arg("script").current_dir(dir).env("PATH", path).env("XDG_RUNTIME_DIR", dir);
+        command.env("XDG_CONFIG_HOME", dir.join("settings"));
         command.env_remove("NOTIFY_SOCKET").stdin(Stdio::null()).process_group(0);
         Self(command.spawn().unwrap())
     }
@@ -85,20 +85,21 @@ impl Drop for Shell {
 }
 
 #[test]
-fn the_commands_of_the_pages_do_what_they_show() {
-    let folder = tempfile::tempdir().unwrap();
+fn the_commands_of_the_pages_print_what_they_show() {
+    let dir = tempfile::tempdir().unwrap();
     let mut steps = Vec::new();
     let script = script(&mut steps).replace(MQTT_PORT, &free_port());
-    let _shell = Shell::start(folder.path(), &script);
-    let said =
-        |name: String| fs::read_to_string(folder.path().join("step-output").join(name)).unwrap_or_default();
+    let _shell = Shell::start(dir.path(), &script);
+    let read_output =
+        |name: String| fs::read_to_string(dir.path().join("step-output").join(name)).unwrap_or_default();
 
     let mut wrong = String::new();
     for (number, step) in steps.iter().enumerate() {
-        let code = within(PATIENCE, &format!("{step:?} finishes; earlier mismatches: {wrong}"), || {
-            Some(said(format!("{number}.code"))).filter(|code| code.ends_with('\n'))
-        });
-        let printed = said(number.to_string());
+        let code =
+            within(COMMAND_TIMEOUT, &format!("{step:?} finishes; earlier mismatches: {wrong}"), || {
+                Some(read_output(format!("{number}.code"))).filter(|code| code.ends_with('\n'))
+            });
+        let printed = read_output(number.to_string());
         let is_shown =
             step.shown.is_empty() || is_as_shown(&step.shown, &printed.lines().collect::<Vec<_>>());
         if code.trim() != "0" || !is_shown {

@@ -7,76 +7,76 @@ use std::process::Stdio;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::agents::{Place, eventually};
-use crate::workers::{Cluster, another, at_control};
+use crate::agents::{TestEnv, eventually};
+use crate::workers::{Cluster, start_worker, via_control};
 
 #[test]
-fn a_worker_is_labelled_and_turned() {
-    let place = Place::new();
-    let cluster = Cluster::start(&place);
-    let labelled = cluster.ask(&["node", "label", "worker-1", "gpu", "zone=a", "group-"]).ends_with(0);
+fn worker_labels_and_state_can_be_changed() {
+    let env = TestEnv::new();
+    let cluster = Cluster::start(&env);
+    let labelled = cluster.cli(&["node", "label", "worker-1", "gpu", "zone=a", "group-"]).exits_with(0);
     assert_eq!(labelled.out, "core,gpu,zone=a\n");
     eventually("the control node knows the new labels", || {
-        let described = cluster.ask(&["node", "describe", "worker-1", "-o", "json"]).json();
+        let described = cluster.cli(&["node", "describe", "worker-1", "-o", "json"]).json();
         (described["worker"]["labels"] == "core,gpu,zone;zone=a").then_some(())
     });
-    assert_eq!(cluster.ask(&["node", "standby", "worker-1"]).ends_with(0).out, "worker-1 is standby\n");
-    let refused = place.run(&at_control(&["task", "run", "worker-1"], &["sh"])).ends_with(1);
+    assert_eq!(cluster.cli(&["node", "standby", "worker-1"]).exits_with(0).out, "worker-1 is standby\n");
+    let refused = env.run(&via_control(&["task", "run", "worker-1"], &["sh"])).exits_with(1);
     assert!(refused.err.contains("standby"), "{refused:?}");
-    let ready = cluster.ask(&["node", "ready", "worker-1", "-o", "json"]).json();
+    let ready = cluster.cli(&["node", "ready", "worker-1", "-o", "json"]).json();
     assert_eq!(ready, serde_json::json!({"node": "worker-1", "status": "ready"}));
-    cluster.ask(&["node", "ready", "nobody"]).ends_with(3);
-    cluster.ask(&["node", "label", "worker-1", "=a"]).ends_with(2);
+    cluster.cli(&["node", "ready", "nobody"]).exits_with(3);
+    cluster.cli(&["node", "label", "worker-1", "=a"]).exits_with(2);
 
-    let top = cluster.ask(&["top"]).ends_with(0).out;
+    let top = cluster.cli(&["top"]).exits_with(0).out;
     assert!(top.starts_with("2 nodes, 2 ready, 0 tasks\n") && top.contains("worker-1"), "{top}");
-    let twice = cluster.ask(&["top", "-n", "2", "--interval", "100ms", "-o", "json"]).ends_with(0).out;
+    let twice = cluster.cli(&["top", "-n", "2", "--interval", "100ms", "-o", "json"]).exits_with(0).out;
     assert_eq!(twice.lines().count(), 2, "{twice}");
-    assert!(place.run(&["completion", "bash"]).ends_with(0).out.contains("phalanx"));
+    assert!(env.run(&["completion", "bash"]).exits_with(0).out.contains("phalanx"));
 }
 
 #[test]
-fn small_data_is_kept_changed_and_removed() {
-    let place = Place::new();
-    let cluster = Cluster::start(&place);
-    let kv = |arguments: &[&str]| cluster.ask(&[&["kv"], arguments].concat());
-    kv(&["put", "worker-1", "mode", "night"]).ends_with(0);
-    assert_eq!(kv(&["get", "worker-1", "mode"]).ends_with(0).out, "night");
+fn kv_values_are_stored_updated_and_removed() {
+    let env = TestEnv::new();
+    let cluster = Cluster::start(&env);
+    let kv = |arguments: &[&str]| cluster.cli(&[&["kv"], arguments].concat());
+    kv(&["put", "worker-1", "mode", "night"]).exits_with(0);
+    assert_eq!(kv(&["get", "worker-1", "mode"]).exits_with(0).out, "night");
     let version =
         kv(&["get", "worker-1", "mode", "-o", "json"]).json()["version"].as_str().unwrap().to_owned();
-    kv(&["put", "worker-1", "mode", "day", "--if-version", &version]).ends_with(0);
-    let late = kv(&["put", "worker-1", "mode", "dusk", "--if-version", &version]).ends_with(1);
+    kv(&["put", "worker-1", "mode", "day", "--if-version", &version]).exits_with(0);
+    let late = kv(&["put", "worker-1", "mode", "dusk", "--if-version", &version]).exits_with(1);
     assert!(late.err.contains("read it again"), "{late:?}");
-    kv(&["put", "worker-1", "mode", "dusk", "--if-absent"]).ends_with(1);
+    kv(&["put", "worker-1", "mode", "dusk", "--if-absent"]).exits_with(1);
     let listed = kv(&["ls", "worker-1", "m", "-o", "json"]).json();
     assert_eq!((&listed[0]["key"], &listed[0]["value_bytes"]), (&"mode".into(), &3.into()), "{listed}");
-    kv(&["rm", "worker-1", "mode"]).ends_with(0);
-    kv(&["rm", "worker-1", "mode"]).ends_with(3);
-    kv(&["get", "worker-1", "mode"]).ends_with(3);
-    let denied = kv(&["get", "control-1", "mode"]).ends_with(1);
+    kv(&["rm", "worker-1", "mode"]).exits_with(0);
+    kv(&["rm", "worker-1", "mode"]).exits_with(3);
+    kv(&["get", "worker-1", "mode"]).exits_with(3);
+    let denied = kv(&["get", "control-1", "mode"]).exits_with(1);
     assert!(denied.err.contains("does not run this job class"), "{denied:?}");
 }
 
 /// Starts `count` tasks that run `sleep` on `worker-1`, and returns their names.
-fn sleepers(place: &Place, count: usize, seconds: &str) -> BTreeSet<String> {
+fn sleepers(env: &TestEnv, count: usize, seconds: &str) -> BTreeSet<String> {
     const AT_ONCE: usize = 10;
     let start =
-        |_: usize| place.start(&at_control(&["task", "run", "worker-1"], &["sleep", seconds]), Stdio::null());
+        |_: usize| env.start(&via_control(&["task", "run", "worker-1"], &["sleep", seconds]), Stdio::null());
     let mut names = BTreeSet::new();
     while names.len() < count {
         let started: Vec<_> = (0..AT_ONCE.min(count - names.len())).map(start).collect();
-        names.extend(started.into_iter().map(|running| running.end().ends_with(0).out.trim().to_owned()));
+        names.extend(started.into_iter().map(|running| running.wait().exits_with(0).out.trim().to_owned()));
     }
     names
 }
 
 #[test]
-fn a_worker_with_a_hundred_tasks_is_drained_and_every_task_accounted_for() {
-    let place = Place::new();
-    let cluster = Cluster::start(&place);
-    let names = sleepers(&place, 100, "1000");
+fn drain_accounts_for_all_of_a_hundred_tasks() {
+    let env = TestEnv::new();
+    let cluster = Cluster::start(&env);
+    let names = sleepers(&env, 100, "1000");
     assert_eq!(names.len(), 100);
-    let listed = cluster.ask(&["task", "ls", "-o", "json"]).json();
+    let listed = cluster.cli(&["task", "ls", "-o", "json"]).json();
     let listed: BTreeSet<String> = listed["tasks"]
         .as_array()
         .unwrap()
@@ -85,140 +85,146 @@ fn a_worker_with_a_hundred_tasks_is_drained_and_every_task_accounted_for() {
         .collect();
     assert_eq!(listed, names);
 
-    let late = cluster.ask(&["node", "drain", "worker-1", "--deadline", "1s"]).ends_with(1);
+    let late = cluster.cli(&["node", "drain", "worker-1", "--deadline", "1s"]).exits_with(1);
     assert!(late.err.contains("100 tasks are left") && late.err.contains("no stop requested"), "{late:?}");
     assert_eq!(cluster.status(), "standby", "the drain must not stop any task");
 
     let drain = ["node", "drain", "worker-1", "--deadline", "1s", "--force", "--grace", "20s", "-o", "json"];
-    let said = cluster.ask(&drain).ends_with(0);
-    let told: Vec<Value> = said.out.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    let (last, progress) = told.split_last().unwrap();
-    assert_eq!(progress[0]["tasks"], 100, "{said:?}");
-    assert!(progress[0]["blocking"][0]["task"].as_str().unwrap().starts_with("worker-1/"), "{said:?}");
-    assert_eq!(progress.last().unwrap()["status"], "stopped", "{said:?}");
-    assert!(progress.is_sorted_by(|one, other| one["tasks"].as_u64() >= other["tasks"].as_u64()), "{said:?}");
+    let output = cluster.cli(&drain).exits_with(0);
+    let lines: Vec<Value> = output.out.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    let (last, progress) = lines.split_last().unwrap();
+    assert_eq!(progress[0]["tasks"], 100, "{output:?}");
+    assert!(progress[0]["blocking"][0]["task"].as_str().unwrap().starts_with("worker-1/"), "{output:?}");
+    assert_eq!(progress.last().unwrap()["status"], "stopped", "{output:?}");
+    assert!(
+        progress.is_sorted_by(|one, other| one["tasks"].as_u64() >= other["tasks"].as_u64()),
+        "{output:?}"
+    );
     let accounted = last["accounted"].as_array().unwrap();
     let ended: BTreeSet<String> =
         accounted.iter().map(|task| task["task"].as_str().unwrap().to_owned()).collect();
     assert_eq!(ended, names, "every task must be accounted for");
     assert_eq!(accounted.len(), 100);
     let end = "it was told to stop: killed by SIGTERM";
-    let was_told = |task: &Value| task["state"] == "killed" && task["end"] == end;
-    assert!(accounted.iter().all(was_told), "{said:?}");
-    let none = cluster.ask(&["task", "ls", "-o", "json"]).json();
+    let was_stopped = |task: &Value| task["state"] == "killed" && task["end"] == end;
+    assert!(accounted.iter().all(was_stopped), "{output:?}");
+    let none = cluster.cli(&["task", "ls", "-o", "json"]).json();
     assert_eq!(none["tasks"], serde_json::json!([]));
-    cluster.ask(&["node", "ready", "worker-1"]).ends_with(0);
-    assert_eq!(sleepers(&place, 1, "0").len(), 1, "the worker must accept tasks again");
+    cluster.cli(&["node", "ready", "worker-1"]).exits_with(0);
+    assert_eq!(sleepers(&env, 1, "0").len(), 1, "the worker must accept tasks again");
 }
 
 #[test]
 fn a_worker_is_stopped_with_a_deadline() {
-    let place = Place::new();
-    let cluster = Cluster::start(&place);
-    let deaf = ["sh", "-c", "trap '' TERM; while :; do sleep 0.1; done"];
-    place.run(&at_control(&["task", "run", "worker-1"], &deaf)).ends_with(0);
-    sleepers(&place, 3, "1000");
-    let said = cluster.ask(&["node", "stop", "worker-1", "--deadline", "3s"]).ends_with(0);
-    assert!(said.err.contains("1 task is left"), "the other tasks must have exited on the signal: {said:?}");
-    assert!(said.err.contains("worker-1 has stopped: 4 tasks (4 "), "{said:?}");
-    let idle = cluster.ask(&["node", "drain", "worker-1"]).ends_with(0);
+    let env = TestEnv::new();
+    let cluster = Cluster::start(&env);
+    let ignores_term = ["sh", "-c", "trap '' TERM; while :; do sleep 0.1; done"];
+    env.run(&via_control(&["task", "run", "worker-1"], &ignores_term)).exits_with(0);
+    sleepers(&env, 3, "1000");
+    let output = cluster.cli(&["node", "stop", "worker-1", "--deadline", "3s"]).exits_with(0);
+    assert!(
+        output.err.contains("1 task is left"),
+        "the other tasks must have exited on the signal: {output:?}"
+    );
+    assert!(output.err.contains("worker-1 has stopped: 4 tasks (4 "), "{output:?}");
+    let idle = cluster.cli(&["node", "drain", "worker-1"]).exits_with(0);
     assert!(idle.err.contains("it had no tasks"), "{idle:?}");
 }
 
 /// Returns the labels of `worker-1` according to the control node.
 fn labels(cluster: &Cluster<'_>) -> String {
-    let described = cluster.ask(&["node", "describe", "worker-1", "-o", "json"]).json();
+    let described = cluster.cli(&["node", "describe", "worker-1", "-o", "json"]).json();
     described["worker"]["labels"].as_str().unwrap_or_default().to_owned()
 }
 
 #[test]
-fn labels_for_good_outlive_the_worker_and_others_do_not() {
-    let place = Place::new();
-    let mut cluster = Cluster::start(&place);
-    cluster.ask(&["node", "label", "worker-1", "gpu"]).ends_with(0);
-    let both = cluster.ask(&["node", "label", "worker-1", "zone=a", "group-"]).ends_with(0);
+fn only_permanent_labels_survive_a_restart() {
+    let env = TestEnv::new();
+    let mut cluster = Cluster::start(&env);
+    cluster.cli(&["node", "label", "worker-1", "gpu"]).exits_with(0);
+    let both = cluster.cli(&["node", "label", "worker-1", "zone=a", "group-"]).exits_with(0);
     assert_eq!(both.out, "core,gpu,zone=a\n", "the second change must build on the first");
-    let passing = cluster.ask(&["node", "label", "worker-1", "night", "--until-restart"]).ends_with(0);
-    assert_eq!(passing.out, "core,gpu,zone=a,night\n");
-    cluster.restart_worker(&place);
+    let temporary = cluster.cli(&["node", "label", "worker-1", "night", "--until-restart"]).exits_with(0);
+    assert_eq!(temporary.out, "core,gpu,zone=a,night\n");
+    cluster.restart_worker(&env);
     eventually("the restarted worker has only the permanent labels", || {
         (labels(&cluster) == "core,gpu,zone;zone=a").then_some(())
     });
-    cluster.ask(&["node", "label", "worker-1", "--reset"]).ends_with(0);
+    cluster.cli(&["node", "label", "worker-1", "--reset"]).exits_with(0);
     assert_eq!(labels(&cluster), "core,gpu,zone;zone=a", "a reset takes effect at the next start");
-    cluster.restart_worker(&place);
+    cluster.restart_worker(&env);
     eventually("the restarted worker has its configured labels", || {
         (labels(&cluster) == "core;group=a").then_some(())
     });
-    cluster.ask(&["node", "label", "worker-1"]).ends_with(2);
-    cluster.ask(&["node", "label", "worker-1", "--reset", "gpu"]).ends_with(2);
+    cluster.cli(&["node", "label", "worker-1"]).exits_with(2);
+    cluster.cli(&["node", "label", "worker-1", "--reset", "gpu"]).exits_with(2);
 }
 
 #[test]
 fn a_drain_stops_per_node_jobs_after_all_other_work() {
-    let place = Place::new();
-    let cluster = Cluster::start(&place);
+    let env = TestEnv::new();
+    let cluster = Cluster::start(&env);
     let script = |name: &str, delay: &str| {
-        let order = place.path("order");
+        let order = env.path("order");
         let on_stop = format!("sleep {delay}; echo {name} >> {}; exit", order.display());
-        format!("trap '{on_stop}' TERM; touch {}; while :; do sleep 0.1; done", place.path(name).display())
+        format!("trap '{on_stop}' TERM; touch {}; while :; do sleep 0.1; done", env.path(name).display())
     };
     let process = format!("program = \"sh\"\narguments = [\"-c\", {:?}]", script("collector", "0"));
     let job = format!("name = \"collector\"\ncount = \"per-node\"\n[process]\n{process}\n");
-    fs::write(place.path("job.toml"), job).unwrap();
-    cluster.ask(&["job", "apply", "job.toml"]).ends_with(0);
-    place.run(&at_control(&["task", "run", "worker-1"], &["sh", "-c", &script("work", "0.3")])).ends_with(0);
+    fs::write(env.path("job.toml"), job).unwrap();
+    cluster.cli(&["job", "apply", "job.toml"]).exits_with(0);
+    env.run(&via_control(&["task", "run", "worker-1"], &["sh", "-c", &script("work", "0.3")])).exits_with(0);
     eventually("both tasks are running", || {
-        (place.path("collector").exists() && place.path("work").exists()).then_some(())
+        (env.path("collector").exists() && env.path("work").exists()).then_some(())
     });
 
-    cluster.ask(&["node", "drain", "worker-1", "--deadline", "100ms", "--force"]).ends_with(0);
-    assert_eq!(fs::read_to_string(place.path("order")).unwrap(), "work\ncollector\n");
+    cluster.cli(&["node", "drain", "worker-1", "--deadline", "100ms", "--force"]).exits_with(0);
+    assert_eq!(fs::read_to_string(env.path("order")).unwrap(), "work\ncollector\n");
 
-    fs::remove_file(place.path("collector")).unwrap();
-    cluster.ask(&["node", "ready", "worker-1"]).ends_with(0);
-    eventually("the per-node job runs again", || place.path("collector").exists().then_some(()));
-    let alone = cluster.ask(&["node", "drain", "worker-1"]).ends_with(0);
+    fs::remove_file(env.path("collector")).unwrap();
+    cluster.cli(&["node", "ready", "worker-1"]).exits_with(0);
+    eventually("the per-node job runs again", || env.path("collector").exists().then_some(()));
+    let alone = cluster.cli(&["node", "drain", "worker-1"]).exits_with(0);
     assert!(alone.err.contains("has stopped: 1 task ("), "{alone:?}");
 }
 
 #[test]
 fn a_persistent_drain_outlasts_restarts_until_the_worker_is_made_ready() {
-    let place = Place::new();
-    let mut cluster = Cluster::start(&place);
-    cluster.ask(&["node", "drain", "worker-1", "--persist"]).ends_with(0);
+    let env = TestEnv::new();
+    let mut cluster = Cluster::start(&env);
+    cluster.cli(&["node", "drain", "worker-1", "--persist"]).exits_with(0);
     // Neither a drain without `--persist` nor a label change ends the persistent drain.
-    cluster.ask(&["node", "drain", "worker-1"]).ends_with(0);
-    cluster.ask(&["node", "label", "worker-1", "gpu"]).ends_with(0);
+    cluster.cli(&["node", "drain", "worker-1"]).exits_with(0);
+    cluster.cli(&["node", "label", "worker-1", "gpu"]).exits_with(0);
     cluster.worker.signal(Signal::KILL);
-    cluster.worker.end();
-    cluster.worker = another(&place, "worker-1", &cluster.listen);
+    cluster.worker.wait();
+    cluster.worker = start_worker(&env, "worker-1", &cluster.listen);
     assert!(cluster.worker.status()["explanation"].as_str().unwrap().starts_with("standby"));
     eventually("the worker is on standby and has its labels", || {
         (cluster.status() == "standby" && labels(&cluster).contains("gpu")).then_some(())
     });
-    let listed = cluster.ask(&["node", "ls"]).ends_with(0).out;
+    let listed = cluster.cli(&["node", "ls"]).exits_with(0).out;
     assert!(listed.lines().any(|row| row.starts_with("worker-1") && row.ends_with("persistent")), "{listed}");
-    place.run(&at_control(&["task", "run", "worker-1"], &["sh"])).ends_with(1);
+    env.run(&via_control(&["task", "run", "worker-1"], &["sh"])).exits_with(1);
 
-    cluster.ask(&["node", "ready", "worker-1"]).ends_with(0);
-    cluster.restart_worker(&place);
+    cluster.cli(&["node", "ready", "worker-1"]).exits_with(0);
+    cluster.restart_worker(&env);
     // Rolling upgrades rely on the default: a restart ends the drain.
-    cluster.ask(&["node", "drain", "worker-1"]).ends_with(0);
-    cluster.restart_worker(&place);
+    cluster.cli(&["node", "drain", "worker-1"]).exits_with(0);
+    cluster.restart_worker(&env);
     assert!(!labels(&cluster).contains("draining"));
 }
 
 #[test]
 fn a_worker_without_a_data_directory_refuses_a_persistent_drain() {
-    let place = Place::new();
-    let cluster = Cluster::start(&place);
+    let env = TestEnv::new();
+    let cluster = Cluster::start(&env);
     let identity = ["agent", "--cluster", "media", "--role", "worker", "--node", "diskless"];
     let access = ["--worker-credential-file", "worker", "--discover", &cluster.listen, "--socket", "d.sock"];
-    let _worker = place.start_for_good(&[&identity[..], &access].concat());
-    let described = || cluster.ask(&["node", "describe", "diskless"]).out;
+    let _worker = env.start_nohup(&[&identity[..], &access].concat());
+    let described = || cluster.cli(&["node", "describe", "diskless"]).out;
     eventually("the worker is listed", || described().contains("ready").then_some(()));
-    let refused = cluster.ask(&["node", "drain", "diskless", "--persist"]).ends_with(1);
+    let refused = cluster.cli(&["node", "drain", "diskless", "--persist"]).exits_with(1);
     assert!(refused.err.contains("data-dir"), "{refused:?}");
     eventually("the worker is not drained", || {
         Some(described()).filter(|node| node.contains("ready") && !node.contains("draining"))

@@ -6,54 +6,54 @@ use std::os::unix::fs::PermissionsExt;
 
 use rustix::process::Signal;
 
-use crate::agents::{Place, Said, eventually};
+use crate::agents::{CommandOutput, TestEnv, eventually};
 
 /// An operator's machine, which has a login but no local agent.
-struct Laptop<'a>(&'a Place);
+struct Laptop<'a>(&'a TestEnv);
 
 impl Laptop<'_> {
-    fn run(&self, arguments: &[&str]) -> Said {
+    fn run(&self, arguments: &[&str]) -> CommandOutput {
         let elsewhere = self.0.path("laptop");
         self.0.run_with(("XDG_RUNTIME_DIR", elsewhere.to_str().unwrap()), arguments)
     }
 }
 
-fn invite(place: &Place, agent: &crate::agents::Agent<'_>, arguments: &[&str]) -> Said {
+fn invite(env: &TestEnv, agent: &crate::agents::Agent<'_>, arguments: &[&str]) -> CommandOutput {
     // Remove the file of any earlier invitation, which the command would not overwrite.
-    let _ = fs::remove_file(place.path("invitation"));
-    agent.ask(&[&["invite", "operator"], arguments, &["--out", "invitation"]].concat())
+    let _ = fs::remove_file(env.path("invitation"));
+    agent.cli(&[&["invite", "operator"], arguments, &["--out", "invitation"]].concat())
 }
 
 #[test]
-fn an_operator_logs_in_keeps_to_the_rights_and_is_sent_away() {
-    let place = Place::new();
-    let laptop = Laptop(&place);
-    let mut agent = place.agent("control-1", &[]);
+fn operator_logs_in_is_limited_by_role_and_is_revoked() {
+    let env = TestEnv::new();
+    let laptop = Laptop(&env);
+    let mut agent = env.agent("control-1", &[]);
     agent.wait_until_ready();
     assert_eq!(laptop.run(&["status"]).code, 4, "there is neither an agent nor a login yet");
-    let said = invite(&place, &agent, &["night", "--may", "read"]).ends_with(0);
-    assert!(said.err.contains("phalanx login"), "{said:?}");
-    let mode = |path: &str| fs::metadata(place.path(path)).unwrap().permissions().mode() & 0o777;
+    let output = invite(&env, &agent, &["night", "--may", "read"]).exits_with(0);
+    assert!(output.err.contains("phalanx login"), "{output:?}");
+    let mode = |path: &str| fs::metadata(env.path(path)).unwrap().permissions().mode() & 0o777;
     assert_eq!(mode("invitation"), 0o600);
-    laptop.run(&["login", "invitation"]).ends_with(0);
+    laptop.run(&["login", "invitation"]).exits_with(0);
     assert_eq!(mode("settings/phalanx/logins/media"), 0o600);
     assert_eq!(laptop.run(&["status", "-o", "json"]).json()["cluster"], "media");
-    laptop.run(&["node", "ls"]).ends_with(0);
-    let refused = laptop.run(&["publish", "hello"]).ends_with(5);
+    laptop.run(&["node", "ls"]).exits_with(0);
+    let refused = laptop.run(&["publish", "hello"]).exits_with(5);
     assert!(refused.err.contains("night lacks the right admin"), "{refused:?}");
-    laptop.run(&["task", "ls"]).ends_with(0);
-    laptop.run(&["audit"]).ends_with(5);
+    laptop.run(&["task", "ls"]).exits_with(0);
+    laptop.run(&["audit"]).exits_with(5);
     let used = laptop.run(&["login", "invitation"]);
     assert!(used.code == 5 && used.err.contains("was already used"), "{used:?}");
-    laptop.run(&["status"]).ends_with(0);
+    laptop.run(&["status"]).exits_with(0);
 
     // The login and the audit log survive a restart of the agent on another port.
     agent.signal(Signal::KILL);
-    agent.end();
-    let mut agent = place.agent("control-1", &[]);
+    agent.wait();
+    let mut agent = env.agent("control-1", &[]);
     let listen = agent.listen();
-    laptop.run(&["status", "--address", &listen]).ends_with(0);
-    let audit = agent.ask(&["audit", "--who", "night", "-o", "json"]).json();
+    laptop.run(&["status", "--address", &listen]).exits_with(0);
+    let audit = agent.cli(&["audit", "--who", "night", "-o", "json"]).json();
     let entry = |action: &str| audit.as_array().unwrap().iter().find(|entry| entry["action"] == action);
     let denied = entry("publish").unwrap_or_else(|| panic!("{audit}"));
     assert_eq!((&denied["object"], &denied["result"]), (&"hello".into(), &"denied".into()));
@@ -61,13 +61,13 @@ fn an_operator_logs_in_keeps_to_the_rights_and_is_sent_away() {
     assert_eq!(entry("login").unwrap()["result"], "done");
     assert_eq!(audit.as_array().unwrap().len(), 3, "read-only requests must not be audited: {audit}");
 
-    agent.ask(&["revoke", "night"]).ends_with(0);
+    agent.cli(&["revoke", "night"]).exits_with(0);
     let gone = laptop.run(&["status", "--address", &listen]);
     assert!(gone.code == 5 && gone.err.contains("was revoked"), "{gone:?}");
-    assert_eq!(agent.ask(&["passports", "-o", "json"]).json()[0]["state"], "revoked");
+    assert_eq!(agent.cli(&["passports", "-o", "json"]).json()[0]["state"], "revoked");
     agent.signal(Signal::TERM);
-    agent.ends_with(0);
-    let agent = place.agent("control-1", &[]);
+    agent.exits_with(0);
+    let agent = env.agent("control-1", &[]);
     let gone = laptop.run(&["status", "--address", &agent.listen()]);
     assert!(
         gone.code == 5 && gone.err.contains("was revoked"),
@@ -76,66 +76,66 @@ fn an_operator_logs_in_keeps_to_the_rights_and_is_sent_away() {
 }
 
 #[test]
-fn nothing_is_done_that_cannot_be_written_down_where_it_must_be() {
-    let place = Place::new();
-    let mut agent = place.agent("control-1", &["--audit", "must"]);
+fn required_audit_log_blocks_changes_while_it_is_unwritable() {
+    let env = TestEnv::new();
+    let mut agent = env.agent("control-1", &["--audit", "must"]);
     agent.wait_until_ready();
-    agent.ask(&["publish", "one"]).ends_with(0);
+    agent.cli(&["publish", "one"]).exits_with(0);
     // A file in place of the directory makes writes fail, like a full disk.
-    let folder = place.path("control-1.data/audit");
-    fs::rename(&folder, place.path("moved")).unwrap();
-    fs::remove_dir_all(place.path("moved")).unwrap();
-    fs::write(&folder, "").unwrap();
-    let refused = agent.ask(&["publish", "two"]).ends_with(1);
+    let dir = env.path("control-1.data/audit");
+    fs::rename(&dir, env.path("moved")).unwrap();
+    fs::remove_dir_all(env.path("moved")).unwrap();
+    fs::write(&dir, "").unwrap();
+    let refused = agent.cli(&["publish", "two"]).exits_with(1);
     assert!(
         refused.err.contains("nothing was done: cannot write this node's required audit log"),
         "{refused:?}"
     );
-    agent.ask(&["status"]).ends_with(0);
-    fs::remove_file(&folder).unwrap();
-    agent.ask(&["publish", "three"]).ends_with(0);
+    agent.cli(&["status"]).exits_with(0);
+    fs::remove_file(&dir).unwrap();
+    agent.cli(&["publish", "three"]).exits_with(0);
     let lines = eventually("the audit log shows the change", || {
-        let audit = agent.ask(&["audit", "-o", "json"]).json();
+        let audit = agent.cli(&["audit", "-o", "json"]).json();
         let objects = audit.as_array().unwrap().iter().map(|entry| entry["object"].clone());
         Some(objects.collect::<Vec<_>>()).filter(|objects| !objects.is_empty())
     });
     assert_eq!(lines, ["three"]);
     agent.signal(Signal::TERM);
-    agent.ends_with(0);
-    fs::remove_dir_all(&folder).unwrap();
-    fs::write(&folder, "").unwrap();
-    let mut agent = place.agent("control-1", &["--audit", "must"]);
-    agent.ends_with(1);
+    agent.exits_with(0);
+    fs::remove_dir_all(&dir).unwrap();
+    fs::write(&dir, "").unwrap();
+    let mut agent = env.agent("control-1", &["--audit", "must"]);
+    agent.exits_with(1);
 }
 
 #[test]
-fn wrong_files_and_rights_are_named() {
-    let place = Place::new();
-    let agent = place.agent("control-1", &[]);
+fn invalid_files_and_roles_have_specific_errors() {
+    let env = TestEnv::new();
+    let agent = env.agent("control-1", &[]);
     agent.wait_until_ready();
-    let said = |output: Said, code: i32, words: &str| {
-        assert!(output.code == code && output.err.contains(words), "{words}: {output:?}");
+    let check = |output: CommandOutput, code: i32, text: &str| {
+        assert!(output.code == code && output.err.contains(text), "{text}: {output:?}");
     };
-    said(place.run(&["login", "secret"]), 2, "phalanx invite operator");
-    said(place.run(&["login", "absent"]), 2, "absent");
-    said(invite(&place, &agent, &["night", "--may", "write"]), 2, "read, run or admin");
-    said(
-        invite(&place, &agent, &["night", "--may", "read", "--classes", "kv"]),
+    check(env.run(&["login", "secret"]), 2, "phalanx invite operator");
+    check(env.run(&["login", "absent"]), 2, "absent");
+    check(invite(&env, &agent, &["night", "--may", "write"]), 2, "read, run or admin");
+    check(
+        invite(&env, &agent, &["night", "--may", "read", "--classes", "kv"]),
         2,
         "classes can be listed only for the role run",
     );
-    said(invite(&place, &agent, &["a/b", "--may", "read"]), 2, "a/b");
-    said(invite(&place, &agent, &["night", "--may", "run", "--within", "2d"]), 2, "24h");
-    assert!(!place.path("invitation").exists());
-    invite(&place, &agent, &["night", "--may", "run", "--classes", "kv,process"]).ends_with(0);
-    let there = agent.ask(&["invite", "operator", "day", "--may", "read", "--out", "invitation"]);
-    said(there, 2, "specify a file that does not exist yet");
+    check(invite(&env, &agent, &["a/b", "--may", "read"]), 2, "a/b");
+    check(invite(&env, &agent, &["night", "--may", "run", "--within", "2d"]), 2, "24h");
+    assert!(!env.path("invitation").exists());
+    invite(&env, &agent, &["night", "--may", "run", "--classes", "kv,process"]).exits_with(0);
+    let existing = agent.cli(&["invite", "operator", "day", "--may", "read", "--out", "invitation"]);
+    check(existing, 2, "specify a file that does not exist yet");
     // Encode the file as a Windows editor might: UTF-16 with a byte order mark and CRLF.
-    let text = fs::read_to_string(place.path("invitation")).unwrap();
+    let text = fs::read_to_string(env.path("invitation")).unwrap();
     let wide: Vec<u8> = format!("\u{feff}{text}\r\n").encode_utf16().flat_map(u16::to_le_bytes).collect();
-    fs::write(place.path("invitation"), wide).unwrap();
-    let login = place.run(&["login", "invitation", "-o", "json"]).json();
+    fs::write(env.path("invitation"), wide).unwrap();
+    let login = env.run(&["login", "invitation", "-o", "json"]).json();
     assert_eq!(login["classes"], serde_json::json!(["kv", "process"]));
-    let kept = login["file"].as_str().unwrap();
-    said(place.run(&["login", kept]), 2, "another machine");
+    let saved = login["file"].as_str().unwrap();
+    check(env.run(&["login", saved]), 2, "another machine");
 }

@@ -10,11 +10,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The wildcard in a command's expected output.
-const ANYTHING: &str = "…";
+const WILDCARD: &str = "…";
 
 /// A page of the manual and a line number in it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct Location {
     pub(crate) page: String,
     pub(crate) line: usize,
 }
@@ -22,7 +22,7 @@ pub(crate) struct Place {
 /// A command in the manual, and the output that the page shows for it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Step {
-    pub(crate) place: Place,
+    pub(crate) place: Location,
     pub(crate) command: String,
     pub(crate) shown: Vec<String>,
 }
@@ -72,10 +72,10 @@ pub(crate) fn parts(page: &str, text: &str) -> Vec<Part> {
     let mut lines = text.lines().enumerate();
     while let Some((_, line)) = lines.next() {
         if let Some(comment) = line.strip_prefix("<!-- ") {
-            let words = comment.trim_end_matches("-->").trim();
-            when = match words.strip_prefix("not run:") {
+            let directive = comment.trim_end_matches("-->").trim();
+            when = match directive.strip_prefix("not run:") {
                 Some(reason) => When::Never(reason.trim().to_owned()),
-                None if words == "run last" => When::Last,
+                None if directive == "run last" => When::Last,
                 None => When::InTurn,
             };
         } else if let Some(kind) = line.strip_prefix("```") {
@@ -108,7 +108,7 @@ fn steps(page: &str, block: &[(usize, &str)]) -> Vec<Step> {
     let mut steps: Vec<Step> = Vec::new();
     for (at, line) in block {
         if let Some(command) = line.strip_prefix("$ ") {
-            let place = Place { page: page.to_owned(), line: at + 1 };
+            let place = Location { page: page.to_owned(), line: at + 1 };
             steps.push(Step { place, command: command.to_owned(), shown: Vec::new() });
             continue;
         }
@@ -127,7 +127,7 @@ fn steps(page: &str, block: &[(usize, &str)]) -> Vec<Step> {
 pub(crate) fn is_as_shown(shown: &[String], printed: &[&str]) -> bool {
     match shown.split_first() {
         None => printed.is_empty(),
-        Some((line, rest)) if line.trim() == ANYTHING => {
+        Some((line, rest)) if line.trim() == WILDCARD => {
             (0..=printed.len()).any(|skipped| is_as_shown(rest, &printed[skipped..]))
         }
         Some((line, rest)) => printed
@@ -139,7 +139,7 @@ pub(crate) fn is_as_shown(shown: &[String], printed: &[&str]) -> bool {
 fn is_line_as_shown(shown: &str, printed: &str) -> bool {
     let one_space = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
     let (shown, printed) = (one_space(shown), one_space(printed));
-    let pieces: Vec<&str> = shown.split(ANYTHING).map(str::trim).collect();
+    let pieces: Vec<&str> = shown.split(WILDCARD).map(str::trim).collect();
     let [first, middle @ .., last] = &pieces[..] else { return shown == printed };
     let Some(mut left) = printed.strip_prefix(first) else { return false };
     for piece in middle {
@@ -156,12 +156,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_is_read_as_a_reader_types_it() {
+    fn page_is_parsed_into_commands_and_files() {
         let text = "# A page\n\n```console\n$ one\n1\n$ two <<EOF\n> 2\n> EOF\n```\n\n```toml\n# a.toml\nb = 1\n```\n\n\
                     <!-- not run: it needs a moon -->\n```console\n$ three\n```\n\n<!-- run last -->\n```console\n$ four\n```\n";
         let parts = parts("p.md", text);
         let step = |line, command: &str, shown: &[&str]| Step {
-            place: Place { page: "p.md".to_owned(), line },
+            place: Location { page: "p.md".to_owned(), line },
             command: command.to_owned(),
             shown: shown.iter().map(|line| (*line).to_owned()).collect(),
         };
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_shown_must_be_printed() {
+    fn output_is_matched_with_wildcards() {
         let is = |shown: &str, printed: &str| {
             let shown: Vec<String> = shown.lines().map(str::to_owned).collect();
             is_as_shown(&shown, &printed.lines().collect::<Vec<_>>())

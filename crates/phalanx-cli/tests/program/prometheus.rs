@@ -10,12 +10,12 @@ use std::process::{Child, Command, Stdio};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::agents::{Place, eventually};
-use crate::cluster::probe_of;
+use crate::agents::{TestEnv, eventually};
+use crate::cluster::probe_address;
 
 /// A Prometheus process, which is killed on drop.
 struct Server<'a> {
-    place: &'a Place,
+    env: &'a TestEnv,
     address: String,
     child: Child,
 }
@@ -23,12 +23,12 @@ struct Server<'a> {
 impl<'a> Server<'a> {
     /// Starts a Prometheus that discovers all nodes through the control node's probe address, and scrapes
     /// them every second.
-    fn start(place: &'a Place, probe: &str) -> Self {
+    fn start(env: &'a TestEnv, probe: &str) -> Self {
         let alerts = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/prometheus/alerts.yaml");
         // Remove the `for:` delays, so that alerts fire immediately.
         let alerts = fs::read_to_string(alerts).unwrap();
         let alerts: Vec<&str> = alerts.lines().filter(|line| !line.trim().starts_with("for: ")).collect();
-        fs::write(place.path("alerts.yaml"), alerts.join("\n")).unwrap();
+        fs::write(env.path("alerts.yaml"), alerts.join("\n")).unwrap();
         let config = format!(
             "global: {{ scrape_interval: 1s, evaluation_interval: 1s }}\n\
              rule_files: [alerts.yaml]\n\
@@ -36,20 +36,20 @@ impl<'a> Server<'a> {
              - job_name: phalanx\n    \
              http_sd_configs: [{{ url: 'http://{probe}/v1/prometheus/targets', refresh_interval: 1s }}]\n"
         );
-        fs::write(place.path("prometheus.yaml"), config).unwrap();
+        fs::write(env.path("prometheus.yaml"), config).unwrap();
         // The listener is dropped immediately, which frees the port for Prometheus.
         let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
-        let log = File::create(place.path("prometheus.log")).unwrap();
+        let log = File::create(env.path("prometheus.log")).unwrap();
         let child = Command::new("prometheus")
             .args(["--config.file=prometheus.yaml", "--storage.tsdb.path=tsdb"])
             .arg(format!("--web.listen-address={address}"))
-            .current_dir(place.path(""))
+            .current_dir(env.path(""))
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(log)
             .spawn()
             .unwrap();
-        let server = Self { place, address, child };
+        let server = Self { env, address, child };
         eventually("Prometheus is listening", || {
             server.log().contains("ready to receive web requests").then_some(())
         });
@@ -57,22 +57,22 @@ impl<'a> Server<'a> {
     }
 
     fn log(&self) -> String {
-        fs::read_to_string(self.place.path("prometheus.log")).unwrap()
+        fs::read_to_string(self.env.path("prometheus.log")).unwrap()
     }
 
-    fn ask(&self, path: &str) -> Value {
+    fn query(&self, path: &str) -> Value {
         let mut stream = TcpStream::connect(&self.address).unwrap();
         // HTTP/1.0 avoids a chunked response.
         write!(stream, "GET {path} HTTP/1.0\r\n\r\n").unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).unwrap();
-        let body = answer.split_once("\r\n\r\n").expect(&answer).1;
+        let mut response = String::new();
+        stream.read_to_string(&mut response).unwrap();
+        let body = response.split_once("\r\n\r\n").expect(&response).1;
         serde_json::from_str::<Value>(body).expect(body)["data"].clone()
     }
 
     /// Returns the sorted names of the targets that are up, and a description of the others.
     fn targets(&self) -> (Vec<String>, String) {
-        let targets = self.ask("/api/v1/targets");
+        let targets = self.query("/api/v1/targets");
         let active = targets["activeTargets"].as_array().unwrap().iter();
         let (up, down): (Vec<&Value>, Vec<&Value>) = active.partition(|target| target["health"] == "up");
         let mut names: Vec<String> =
@@ -82,7 +82,7 @@ impl<'a> Server<'a> {
     }
 
     fn firing(&self) -> Vec<String> {
-        let alerts = self.ask("/api/v1/alerts");
+        let alerts = self.query("/api/v1/alerts");
         let firing = alerts["alerts"].as_array().unwrap().iter().filter(|alert| alert["state"] == "firing");
         firing.map(|alert| alert["labels"]["alertname"].as_str().unwrap().to_owned()).collect()
     }
@@ -101,14 +101,14 @@ impl Drop for Server<'_> {
 
 #[test]
 fn a_killed_worker_fires_its_alert() {
-    let place = Place::new();
-    let control = place.agent("control-1", &["--probe", "127.0.0.1:0"]);
+    let env = TestEnv::new();
+    let control = env.agent("control-1", &["--probe", "127.0.0.1:0"]);
     control.wait_until_ready();
     let listen = control.listen();
     let credential = ["--role", "worker", "--worker-credential-file", "worker", "--discover", &listen];
-    let worker = place.agent("worker-1", &credential);
+    let worker = env.agent("worker-1", &credential);
     worker.wait_until_ready();
-    let server = Server::start(&place, &probe_of(&control));
+    let server = Server::start(&env, &probe_address(&control));
     let mut seen = Default::default();
     eventually("the control node and the worker behind it are scraped", || {
         seen = server.targets();

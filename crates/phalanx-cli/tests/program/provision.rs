@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::agents::{Agent, Place, within};
+use crate::agents::{Agent, TestEnv, within};
 
 /// How long five agents may take to start or stop on a busy machine, given that the provisioner polls every
 /// five seconds.
-const PATIENCE: Duration = Duration::from_secs(90);
+const PROVISION_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The script that starts a worker. Each worker runs one program at a time, so a job with five instances
 /// needs five workers.
@@ -30,7 +30,7 @@ const JOB: &str = "name = \"five\"\ncount = 5\n[process]\nprogram = \"sleep\"\na
 
 /// Returns the number of provisioned workers that are connected.
 fn workers(control: &Agent<'_>) -> usize {
-    let nodes = control.ask(&["node", "ls", "-o", "json"]).json();
+    let nodes = control.cli(&["node", "ls", "-o", "json"]).json();
     let nodes = nodes["nodes"].as_array().unwrap().iter();
     nodes
         .filter(|node| node["node"].as_str().unwrap().starts_with("auto-") && !node["worker"].is_null())
@@ -38,7 +38,7 @@ fn workers(control: &Agent<'_>) -> usize {
 }
 
 /// A guard that kills, on drop, any provisioned workers that a failed test leaves behind.
-struct Workers<'a>(&'a Place);
+struct Workers<'a>(&'a TestEnv);
 
 impl Drop for Workers<'_> {
     fn drop(&mut self) {
@@ -56,78 +56,78 @@ impl Drop for Workers<'_> {
 }
 
 /// Starts a control node that provisions workers with these scripts.
-fn control<'a>(place: &'a Place, [start, stop]: [&str; 2], flags: &[&str]) -> Agent<'a> {
-    let folder = place.path("");
-    let folder = folder.to_str().unwrap().trim_end_matches('/');
+fn control<'a>(env: &'a TestEnv, [start, stop]: [&str; 2], flags: &[&str]) -> Agent<'a> {
+    let dir = env.path("");
+    let dir = dir.to_str().unwrap().trim_end_matches('/');
     let [start, stop] = [("start", start), ("stop", stop)].map(|(name, script)| {
-        let script = script.replace("PLACE", folder).replace("PROGRAM", env!("CARGO_BIN_EXE_phalanx"));
-        fs::write(place.path(name), script).unwrap();
-        fs::set_permissions(place.path(name), fs::Permissions::from_mode(0o755)).unwrap();
-        place.path(name).to_str().unwrap().to_owned()
+        let script = script.replace("PLACE", dir).replace("PROGRAM", env!("CARGO_BIN_EXE_phalanx"));
+        fs::write(env.path(name), script).unwrap();
+        fs::set_permissions(env.path(name), fs::Permissions::from_mode(0o755)).unwrap();
+        env.path(name).to_str().unwrap().to_owned()
     });
     let programs = ["--provision.start", &start, "--provision.stop", &stop];
-    let control = place.agent("control-1", &[&programs, flags].concat());
+    let control = env.agent("control-1", &[&programs, flags].concat());
     control.wait_until_ready();
-    fs::write(place.path("listen"), control.listen()).unwrap();
+    fs::write(env.path("listen"), control.listen()).unwrap();
     control
 }
 
 #[test]
-fn a_job_gets_the_workers_that_it_needs_and_they_are_gone_after_it() {
-    let place = Place::new();
-    let _workers = Workers(&place);
-    let control = control(&place, [START, STOP], &["--provision.idle", "5s"]);
-    fs::write(place.path("five.toml"), JOB).unwrap();
-    control.ask(&["job", "apply", "five.toml", "--wait=90s"]).ends_with(0);
+fn workers_are_provisioned_for_a_job_and_stopped_afterwards() {
+    let env = TestEnv::new();
+    let _workers = Workers(&env);
+    let control = control(&env, [START, STOP], &["--provision.idle", "5s"]);
+    fs::write(env.path("five.toml"), JOB).unwrap();
+    control.cli(&["job", "apply", "five.toml", "--wait=90s"]).exits_with(0);
     assert_eq!(workers(&control), 5);
-    control.ask(&["job", "rm", "five"]).ends_with(0);
-    within(PATIENCE, "the workers are stopped", || (workers(&control) == 0).then_some(()));
-    assert!(control.ask(&["events"]).out.contains("phalanx.provision"));
+    control.cli(&["job", "rm", "five"]).exits_with(0);
+    within(PROVISION_TIMEOUT, "the workers are stopped", || (workers(&control) == 0).then_some(()));
+    assert!(control.cli(&["events"]).out.contains("phalanx.provision"));
 }
 
 #[test]
 fn scale_down_moves_replicas_first_and_ignores_per_node_jobs() {
-    let place = Place::new();
-    let _workers = Workers(&place);
+    let env = TestEnv::new();
+    let _workers = Workers(&env);
     let data = "--drivers.data.folder \"PLACE/$PHALANX_NODE.disk\" --drivers.data.bytes-max 100MiB";
     let start = START.replace("--drivers.process.programs-max 1", data);
     // Like a cloud provider, the stop script deletes the worker's disk.
     let stop = format!("{STOP}rm -rf 'PLACE'/\"$PHALANX_NODE\".disk\ntouch 'PLACE'/stopped\n");
-    let control = control(&place, [&start, &stop], &["--provision.idle", "1s"]);
-    fs::write(place.path("one.toml"), JOB.replace("count = 5", "count = 1")).unwrap();
+    let control = control(&env, [&start, &stop], &["--provision.idle", "1s"]);
+    fs::write(env.path("one.toml"), JOB.replace("count = 5", "count = 1")).unwrap();
     let each = JOB.replace("five", "each").replace("count = 5", "count = \"per-node\"");
-    fs::write(place.path("each.toml"), each).unwrap();
-    control.ask(&["job", "apply", "each.toml"]).ends_with(0);
-    control.ask(&["job", "apply", "one.toml"]).ends_with(0);
-    within(PATIENCE, "the worker is connected", || (workers(&control) == 1).then_some(()));
-    control.ask(&["data", "create", "results", "--copies", "1"]).ends_with(0);
-    control.ask(&["data", "put", "results/one", "one.toml"]).ends_with(0);
+    fs::write(env.path("each.toml"), each).unwrap();
+    control.cli(&["job", "apply", "each.toml"]).exits_with(0);
+    control.cli(&["job", "apply", "one.toml"]).exits_with(0);
+    within(PROVISION_TIMEOUT, "the worker is connected", || (workers(&control) == 1).then_some(()));
+    control.cli(&["data", "create", "results", "--copies", "1"]).exits_with(0);
+    control.cli(&["data", "put", "results/one", "one.toml"]).exits_with(0);
 
     let role = ["--role", "worker", "--worker-credential-file", "worker", "--discover", &control.listen()];
-    let folder = place.path("disk");
-    let disk = ["--drivers.data.folder", folder.to_str().unwrap(), "--drivers.data.bytes-max", "100MiB"];
-    let permanent = place.agent("permanent", &[&role[..], &disk].concat());
+    let dir = env.path("disk");
+    let disk = ["--drivers.data.folder", dir.to_str().unwrap(), "--drivers.data.bytes-max", "100MiB"];
+    let permanent = env.agent("permanent", &[&role[..], &disk].concat());
     permanent.wait_until_ready();
-    control.ask(&["job", "rm", "five"]).ends_with(0);
-    within(PATIENCE, "the machine is stopped", || place.path("stopped").exists().then_some(()));
-    let read = control.ask(&["data", "get", "results/one"]).ends_with(0);
-    assert_eq!(read.out, fs::read_to_string(place.path("one.toml")).unwrap());
+    control.cli(&["job", "rm", "five"]).exits_with(0);
+    within(PROVISION_TIMEOUT, "the machine is stopped", || env.path("stopped").exists().then_some(()));
+    let read = control.cli(&["data", "get", "results/one"]).exits_with(0);
+    assert_eq!(read.out, fs::read_to_string(env.path("one.toml")).unwrap());
 }
 
 #[test]
 fn the_output_of_a_failed_start_is_shown_and_the_machine_is_cleaned_up() {
-    let place = Place::new();
+    let env = TestEnv::new();
     let start = "#!/bin/sh\nyes noise | head -c 300000\nprintf 'the \\033quota is used up\\n' >&2\nexit 7\n";
-    let control = control(&place, [start, "#!/bin/sh\ntouch 'PLACE'/stopped\n"], &["--provision.min", "1"]);
-    let notice = within(PATIENCE, "the status has a notice", || {
+    let control = control(&env, [start, "#!/bin/sh\ntouch 'PLACE'/stopped\n"], &["--provision.min", "1"]);
+    let notice = within(PROVISION_TIMEOUT, "the status has a notice", || {
         control.status()["notices"][0]["text"].as_str().map(str::to_owned)
     });
     assert!(notice.contains("exit status: 7") && notice.ends_with("the quota is used up"), "{notice}");
     assert!(notice.len() < 1_200, "{notice}");
-    assert!(place.path("stopped").exists());
-    assert!(control.ask(&["doctor"]).ends_with(1).out.contains("quota"));
+    assert!(env.path("stopped").exists());
+    assert!(control.cli(&["doctor"]).exits_with(1).out.contains("quota"));
     assert!(
-        !control.ask(&["events"]).out.contains("quota"),
+        !control.cli(&["events"]).out.contains("quota"),
         "events reach every worker, so they must not contain the output"
     );
 }

@@ -4,21 +4,21 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::agents::{Place, eventually};
-use crate::workers::{Cluster, at_control};
+use crate::agents::{TestEnv, eventually};
+use crate::workers::{Cluster, via_control};
 
 /// A secret value that is passed to a program in an environment variable.
 const VARIABLE: &str = "hush-4711";
 
 /// The files that may contain secrets: those given to users, and the private stores of nodes and operators.
-const THEIR_PLACES: [&str; 7] =
+const SECRET_FILES: [&str; 7] =
     ["secret", "other", "worker", "invitation", "login", "settings/phalanx/logins", "node.redb"];
 
 /// Collects all files under a directory, except those in `SECRET_FILES`.
-fn files(folder: &Path, found: &mut Vec<PathBuf>) {
-    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+fn files(dir: &Path, found: &mut Vec<PathBuf>) {
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         let path = entry.path();
-        if THEIR_PLACES.iter().any(|place| path.ends_with(place)) {
+        if SECRET_FILES.iter().any(|allowed| path.ends_with(allowed)) {
             continue;
         }
         if path.is_dir() { files(&path, found) } else { found.push(path) }
@@ -36,24 +36,24 @@ fn has(bytes: &[u8], secret: &str) -> bool {
 }
 
 #[test]
-fn no_log_no_other_file_and_no_list_of_processes_has_a_secret() {
-    let place = Place::new();
-    let cluster = Cluster::start(&place);
-    let said = |arguments: &[&str]| cluster.ask(arguments).ends_with(0).out.trim().to_owned();
-    let kept = |file: &str| fs::read_to_string(place.path(file)).unwrap().trim().to_owned();
-    said(&["invite", "worker", "camera-7", "--out", "invitation"]);
-    let told = ["--role", "worker", "--invitation-file", "invitation"];
-    let camera = place.agent("camera-7", &told);
+fn secrets_do_not_leak_into_logs_files_or_the_process_list() {
+    let env = TestEnv::new();
+    let cluster = Cluster::start(&env);
+    let cli = |arguments: &[&str]| cluster.cli(arguments).exits_with(0).out.trim().to_owned();
+    let read = |file: &str| fs::read_to_string(env.path(file)).unwrap().trim().to_owned();
+    cli(&["invite", "worker", "camera-7", "--out", "invitation"]);
+    let role = ["--role", "worker", "--invitation-file", "invitation"];
+    let camera = env.agent("camera-7", &role);
     camera.wait_until_ready();
-    said(&["invite", "operator", "night", "--may", "admin", "--out", "login"]);
-    place.run(&["login", "login"]).ends_with(0);
+    cli(&["invite", "operator", "night", "--may", "admin", "--out", "login"]);
+    env.run(&["login", "login"]).exits_with(0);
     let mut secrets = BTreeMap::from([
-        ("the secret", kept("secret")),
-        ("the workers' credential", kept("worker")),
-        ("an invitation", kept("invitation")),
-        ("a login", kept("settings/phalanx/logins/media")),
-        ("a token", said(&["token", "create", "board", "--may", "read"])),
-        ("the password of an MQTT client", said(&["mqtt", "password", "lamp-7"])),
+        ("the secret", read("secret")),
+        ("the workers' credential", read("worker")),
+        ("an invitation", read("invitation")),
+        ("a login", read("settings/phalanx/logins/media")),
+        ("a token", cli(&["token", "create", "board", "--may", "read"])),
+        ("the password of an MQTT client", cli(&["mqtt", "password", "lamp-7"])),
         ("a program's environment variable", VARIABLE.to_owned()),
     ]);
     // Search for each key without its prefix, since it could leak in that form.
@@ -63,19 +63,19 @@ fn no_log_no_other_file_and_no_list_of_processes_has_a_secret() {
     secrets.insert("a program's environment variable", VARIABLE.to_owned());
     let variable = format!("TOKEN={VARIABLE}");
     let run =
-        place.run(&at_control(&["task", "run", "worker-1", "--env", &variable], &["sh", "-c", "sleep 60"]));
-    run.ends_with(0);
+        env.run(&via_control(&["task", "run", "worker-1", "--env", &variable], &["sh", "-c", "sleep 60"]));
+    run.exits_with(0);
     // A wrong secret is logged as a failure, and must not leak either.
     let wrong = ["status", "--address", &cluster.listen, "--cluster", "media"];
-    let refused = place.run_with(("PHALANX_SECRET", &kept("other")), &wrong);
+    let refused = env.run_with(("PHALANX_SECRET", &read("other")), &wrong);
     assert!(refused.err.contains("the secret is wrong"), "{refused:?}");
-    said(&["revoke", "night"]);
+    cli(&["revoke", "night"]);
     eventually("the audit log has the last operation", || {
-        cluster.ask(&["audit", "-o", "json"]).out.contains("revoke").then_some(())
+        cluster.cli(&["audit", "-o", "json"]).out.contains("revoke").then_some(())
     });
 
     let (mut all, mut leaks) = (Vec::new(), Vec::new());
-    files(&place.path(""), &mut all);
+    files(&env.path(""), &mut all);
     assert!(all.iter().any(|path| path.ends_with("control-1.log")), "{all:?}");
     for (what, secret) in &secrets {
         assert!(secret.len() >= 8, "{what}: {secret}");

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use crate::agents::{Place, eventually};
+use crate::agents::{TestEnv, eventually};
 
 const WORKER: &str = r#"
 cluster = "media"
@@ -37,8 +37,8 @@ fn copy(from: &Path, to: &Path) {
 }
 
 /// Creates a test environment with a copy of the cluster data in `tests/stored/{format}`.
-fn place_of(format: &str) -> Place {
-    let place = Place::new();
+fn env_with_stored(format: &str) -> TestEnv {
+    let env = TestEnv::new();
     let stored = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/stored").join(format);
     for (from, to) in [
         ("secret", "secret"),
@@ -47,23 +47,23 @@ fn place_of(format: &str) -> Place {
         ("worker", "worker-1.data"),
     ] {
         // Replace the secrets that the new environment has generated.
-        let _ = fs::remove_file(place.path(to));
-        copy(&stored.join(from), &place.path(to));
+        let _ = fs::remove_file(env.path(to));
+        copy(&stored.join(from), &env.path(to));
     }
-    let folder = place.path("");
-    let folder = folder.to_str().unwrap().trim_end_matches('/');
-    fs::create_dir(place.path("work")).unwrap();
-    fs::write(place.path("worker.toml"), WORKER.replace("PLACE", folder)).unwrap();
-    place
+    let dir = env.path("");
+    let dir = dir.to_str().unwrap().trim_end_matches('/');
+    fs::create_dir(env.path("work")).unwrap();
+    fs::write(env.path("worker.toml"), WORKER.replace("PLACE", dir)).unwrap();
+    env
 }
 
 #[test]
-fn a_cluster_of_format_1_goes_on_where_it_was() {
-    let place = place_of("format-1");
-    let control = place.agent("control-1", &[]);
+fn cluster_of_format_1_resumes_with_its_state() {
+    let env = env_with_stored("format-1");
+    let control = env.agent("control-1", &[]);
     control.wait_until_ready();
     let jobs = eventually("the stored jobs are listed", || {
-        let jobs = control.ask(&["job", "ls", "-o", "json"]).json();
+        let jobs = control.cli(&["job", "ls", "-o", "json"]).json();
         (jobs.as_array().unwrap().len() == 2).then_some(jobs)
     });
     let name = |at: usize| jobs[at]["name"].as_str().unwrap();
@@ -71,9 +71,9 @@ fn a_cluster_of_format_1_goes_on_where_it_was() {
 
     let listen = control.listen();
     let worker =
-        place.agent("worker-1", &["--role", "worker", "--config", "worker.toml", "--discover", &listen]);
+        env.agent("worker-1", &["--role", "worker", "--config", "worker.toml", "--discover", &listen]);
     worker.wait_until_ready();
-    let described = |job: &str| control.ask(&["job", "describe", job, "-o", "json"]).json();
+    let described = |job: &str| control.cli(&["job", "describe", job, "-o", "json"]).json();
     let web = eventually("the job's instances are running again", || {
         let web = described("shop/web");
         let instances = web["instances"].as_array()?;
@@ -82,11 +82,11 @@ fn a_cluster_of_format_1_goes_on_where_it_was() {
     });
     assert_eq!((&web["status"], &web["count"]), (&"placed".into(), &2.into()), "{web:#}");
     assert_eq!(described("waits")["count"], 3);
-    let node = control.ask(&["node", "describe", "worker-1", "-o", "json"]).json();
+    let node = control.cli(&["node", "describe", "worker-1", "-o", "json"]).json();
     assert_eq!(node["worker"]["labels"], "core;zone=a,gpu;gpu=a100", "{node:#}");
-    let ended = control.ask(&["task", "ls", "--all", "-o", "json"]).json();
+    let ended = control.cli(&["task", "ls", "--all", "-o", "json"]).json();
     let is_kept = |task: &&Value| task["instance"].is_null();
     let kept = ended["tasks"].as_array().unwrap().iter().find(is_kept).unwrap_or_else(|| panic!("{ended:#}"));
-    let logs = control.ask(&["task", "logs", kept["task"].as_str().unwrap()]);
+    let logs = control.cli(&["task", "logs", kept["task"].as_str().unwrap()]);
     assert!(logs.out.starts_with("kept\n"), "{logs:?}");
 }

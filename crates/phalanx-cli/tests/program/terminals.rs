@@ -11,27 +11,27 @@ use rustix::process::Signal;
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::{LocalModes, Termios, Winsize, tcgetattr, tcsetwinsize};
 
-use crate::agents::{Place, Running, eventually};
-use crate::workers::{Cluster, at_control};
+use crate::agents::{Running, TestEnv, eventually};
+use crate::workers::{Cluster, via_control};
 
 /// A pseudoterminal that stands in for the user's terminal and records all output.
 pub(crate) struct Screen {
-    ours: OwnedFd,
-    theirs: OwnedFd,
+    master: OwnedFd,
+    slave: OwnedFd,
     shown: Arc<Mutex<String>>,
 }
 
 impl Screen {
     pub(crate) fn open() -> Self {
-        let ours = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
-        grantpt(&ours).unwrap();
-        unlockpt(&ours).unwrap();
-        let name = ptsname(&ours, Vec::new()).unwrap();
+        let master = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
+        grantpt(&master).unwrap();
+        unlockpt(&master).unwrap();
+        let name = ptsname(&master, Vec::new()).unwrap();
         let flags = OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC;
-        let theirs = rustix::fs::open(name, flags, Mode::empty()).unwrap();
-        let screen = Self { ours, theirs, shown: Arc::default() };
+        let slave = rustix::fs::open(name, flags, Mode::empty()).unwrap();
+        let screen = Self { master, slave, shown: Arc::default() };
         screen.resize(33, 77);
-        let (mut reading, shown) = (File::from(screen.ours.try_clone().unwrap()), screen.shown.clone());
+        let (mut reading, shown) = (File::from(screen.master.try_clone().unwrap()), screen.shown.clone());
         // The thread exits when no process has the slave open any more.
         std::thread::spawn(move || {
             let mut buffer = [0; 4_096];
@@ -44,38 +44,38 @@ impl Screen {
 
     pub(crate) fn resize(&self, rows: u16, columns: u16) {
         let size = Winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
-        tcsetwinsize(&self.ours, size).unwrap();
+        tcsetwinsize(&self.master, size).unwrap();
     }
 
     pub(crate) fn stream(&self) -> Stdio {
-        self.theirs.as_fd().try_clone_to_owned().unwrap().into()
+        self.slave.as_fd().try_clone_to_owned().unwrap().into()
     }
 
     /// Starts a shell script on `worker-1` with `exec -t`, attached to this terminal.
-    fn exec(&self, place: &Place, script: &str) -> Running {
-        let arguments = at_control(&["exec", "-t", "worker-1", "--env", "MARK=here"], &["sh", "-c", script]);
-        place.start_at(&arguments, self.stream(), self.stream(), self.stream())
+    fn exec(&self, env: &TestEnv, script: &str) -> Running {
+        let arguments = via_control(&["exec", "-t", "worker-1", "--env", "MARK=here"], &["sh", "-c", script]);
+        env.start_with(&arguments, self.stream(), self.stream(), self.stream())
     }
 
     fn modes(&self) -> Termios {
-        tcgetattr(&self.theirs).unwrap()
+        tcgetattr(&self.slave).unwrap()
     }
 
-    fn types(&self, keys: &[u8]) {
-        File::from(self.ours.try_clone().unwrap()).write_all(keys).unwrap();
+    fn send_keys(&self, keys: &[u8]) {
+        File::from(self.master.try_clone().unwrap()).write_all(keys).unwrap();
     }
 
     /// Closes the terminal, waits until no process uses it, and returns all of its output.
     pub(crate) fn close(self) -> String {
-        let Self { ours, theirs, shown } = self;
-        drop(theirs);
+        let Self { master, slave, shown } = self;
+        drop(slave);
         // The reader thread has its own handle to the master, and drops it when it exits.
-        drop(ours);
+        drop(master);
         eventually("the terminal's output is fully read", || (Arc::strong_count(&shown) == 1).then_some(()));
         shown.lock().unwrap().clone()
     }
 
-    pub(crate) fn shows(&self, text: &str) {
+    pub(crate) fn wait_for_text(&self, text: &str) {
         eventually(&format!("{text:?} is shown"), || self.shown.lock().unwrap().contains(text).then_some(()));
     }
 }
@@ -85,77 +85,77 @@ fn is_raw(modes: &Termios) -> bool {
 }
 
 #[test]
-fn keys_screen_and_size_are_those_of_the_terminal_here() {
-    let place = Place::new();
-    let _cluster = Cluster::start(&place);
+fn keys_output_and_window_size_are_forwarded() {
+    let env = TestEnv::new();
+    let _cluster = Cluster::start(&env);
     let screen = Screen::open();
     let before = screen.modes();
     assert!(!is_raw(&before));
     let script = "trap 'stty size' WINCH; trap 'echo caught $MARK; exit 9' INT; stty size; read line; echo got $line; \
                   while :; do sleep 0.05; done";
-    let mut running = screen.exec(&place, script);
-    screen.shows("33 77");
+    let mut running = screen.exec(&env, script);
+    screen.wait_for_text("33 77");
     assert!(is_raw(&screen.modes()), "the local terminal must be in raw mode");
-    screen.types(b"a word\r");
-    screen.shows("got a word");
+    screen.send_keys(b"a word\r");
+    screen.wait_for_text("got a word");
     screen.resize(44, 88);
     running.signal(Signal::WINCH);
-    screen.shows("44 88");
-    screen.types(b"\x03");
-    screen.shows("caught here");
-    assert_eq!(running.end().code, 9);
+    screen.wait_for_text("44 88");
+    screen.send_keys(b"\x03");
+    screen.wait_for_text("caught here");
+    assert_eq!(running.wait().code, 9);
     let after = screen.modes();
     assert_eq!(after.local_modes, before.local_modes, "the terminal modes must be restored");
     assert_eq!((after.input_modes, after.output_modes), (before.input_modes, before.output_modes));
 }
 
 #[test]
-fn the_terminal_is_put_back_whatever_comes() {
-    let place = Place::new();
-    let mut cluster = Cluster::start(&place);
+fn terminal_is_restored_after_any_failure() {
+    let env = TestEnv::new();
+    let mut cluster = Cluster::start(&env);
     let screen = Screen::open();
     let before = screen.modes().local_modes;
-    let deaf = "trap '' TERM; echo ready; while :; do sleep 0.05; done";
-    let mut running = screen.exec(&place, deaf);
-    screen.shows("ready");
+    let ignores_term = "trap '' TERM; echo ready; while :; do sleep 0.05; done";
+    let mut running = screen.exec(&env, ignores_term);
+    screen.wait_for_text("ready");
     running.signal(Signal::TERM);
     // Send two different signals, because two of the same kind may be merged.
     running.signal(Signal::HUP);
-    assert_eq!(running.end().code, 130, "the second signal must end the CLI itself");
+    assert_eq!(running.wait().code, 130, "the second signal must end the CLI itself");
     assert_eq!(screen.modes().local_modes, before);
 
-    let arguments = at_control(&["exec", "-t", "worker-1"], &["no-such-program"]);
-    let denied = place.start_at(&arguments, screen.stream(), screen.stream(), screen.stream());
-    assert_eq!(denied.end().code, 255);
+    let arguments = via_control(&["exec", "-t", "worker-1"], &["no-such-program"]);
+    let denied = env.start_with(&arguments, screen.stream(), screen.stream(), screen.stream());
+    assert_eq!(denied.wait().code, 255);
     assert_eq!(screen.modes().local_modes, before);
-    let piped = place.run(&arguments).ends_with(255);
+    let piped = env.run(&arguments).exits_with(255);
     assert!(piped.err.contains("-t needs a terminal"), "{piped:?}");
 
-    let running = screen.exec(&place, "echo again; sleep 1000");
-    screen.shows("again");
+    let running = screen.exec(&env, "echo again; sleep 1000");
+    screen.wait_for_text("again");
     cluster.control.signal(Signal::KILL);
-    cluster.control.end();
-    assert_eq!(running.end().code, 255, "a lost connection must exit with 255");
+    cluster.control.wait();
+    assert_eq!(running.wait().code, 255, "a lost connection must exit with 255");
     assert_eq!(screen.modes().local_modes, before);
 }
 
 #[test]
-fn a_terminal_gets_the_bytes_of_others_as_they_are_when_it_asks_for_them() {
-    let place = Place::new();
-    let _cluster = Cluster::start(&place);
+fn escape_sequences_reach_a_terminal_only_on_request() {
+    let env = TestEnv::new();
+    let _cluster = Cluster::start(&env);
     let coloured = ["sh", "-c", "printf '\\033[31mred\\n'"];
-    let task = place.run(&at_control(&["task", "run", "worker-1"], &coloured)).ends_with(0).out;
-    let shown = |words: &[&str], program: &[&str]| {
+    let task = env.run(&via_control(&["task", "run", "worker-1"], &coloured)).exits_with(0).out;
+    let shown = |args: &[&str], program: &[&str]| {
         let screen = Screen::open();
-        let arguments = at_control(words, program);
-        place.start_at(&arguments, Stdio::null(), screen.stream(), screen.stream()).end();
+        let arguments = via_control(args, program);
+        env.start_with(&arguments, Stdio::null(), screen.stream(), screen.stream()).wait();
         screen.close()
     };
     let logs = ["task", "logs", "-f", task.trim()];
     assert!(shown(&logs, &[]).starts_with("\\u{1b}[31mred\r\n"));
     assert!(shown(&[&logs[..], &["--raw"]].concat(), &[]).starts_with("\u{1b}[31mred\r\n"));
     assert_eq!(
-        place.run(&at_control(&logs, &[])).ends_with(0).out,
+        env.run(&via_control(&logs, &[])).exits_with(0).out,
         "\u{1b}[31mred\n",
         "piped output must not be escaped"
     );

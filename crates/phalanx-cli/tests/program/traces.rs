@@ -4,11 +4,11 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 
-use crate::agents::{Place, eventually};
-use crate::workers::{Cluster, at_control};
+use crate::agents::{TestEnv, eventually};
+use crate::workers::{Cluster, via_control};
 
 /// The `TRACEPARENT` of the calling script.
-const SCRIPT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+const CALLER: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
 /// The bodies of all export requests that the agents have sent.
 type Sent = Arc<Mutex<Vec<Vec<u8>>>>;
@@ -21,14 +21,14 @@ fn collector() -> (Sent, String) {
     std::thread::spawn(move || {
         for stream in listener.incoming().flatten() {
             let kept = kept.clone();
-            std::thread::spawn(move || take(stream, &kept));
+            std::thread::spawn(move || serve(stream, &kept));
         }
     });
     (sent, address)
 }
 
-fn take(stream: TcpStream, kept: &Sent) {
-    let mut answers = stream.try_clone().unwrap();
+fn serve(stream: TcpStream, kept: &Sent) {
+    let mut responses = stream.try_clone().unwrap();
     let mut stream = BufReader::new(stream);
     loop {
         let mut length = 0;
@@ -47,7 +47,7 @@ fn take(stream: TcpStream, kept: &Sent) {
         let mut body = vec![0; length];
         stream.read_exact(&mut body).unwrap();
         kept.lock().unwrap().push(body);
-        answers.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").unwrap();
+        responses.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").unwrap();
     }
 }
 
@@ -56,27 +56,28 @@ fn bytes(digits: &str) -> Vec<u8> {
 }
 
 #[test]
-fn a_trace_leads_from_a_script_over_the_agents_into_the_program() {
+fn trace_continues_from_the_caller_through_the_agents_into_the_program() {
     let (sent, endpoint) = collector();
-    let mut place = Place::new();
-    place.variables = vec![
+    let mut env = TestEnv::new();
+    env.variables = vec![
         ("OTEL_EXPORTER_OTLP_ENDPOINT", endpoint),
         ("OTEL_BSP_SCHEDULE_DELAY", "50".to_owned()),
-        ("TRACEPARENT", SCRIPT.to_owned()),
+        ("TRACEPARENT", CALLER.to_owned()),
     ];
-    let _cluster = Cluster::start(&place);
-    let said = place.run(&at_control(&["exec", "worker-1"], &["sh", "-c", "echo $TRACEPARENT"])).ends_with(0);
-    let parts: Vec<&str> = said.out.trim().split('-').collect();
-    let script: Vec<&str> = SCRIPT.split('-').collect();
-    assert_eq!((parts.len(), parts[1], parts[3]), (4, script[1], "01"), "{said:?}");
-    assert_ne!(parts[2], script[2], "starting the program must create its own span");
+    let _cluster = Cluster::start(&env);
+    let output =
+        env.run(&via_control(&["exec", "worker-1"], &["sh", "-c", "echo $TRACEPARENT"])).exits_with(0);
+    let fields: Vec<&str> = output.out.trim().split('-').collect();
+    let caller: Vec<&str> = CALLER.split('-').collect();
+    assert_eq!((fields.len(), fields[1], fields[3]), (4, caller[1], "01"), "{output:?}");
+    assert_ne!(fields[2], caller[2], "starting the program must create its own span");
 
-    let has = |body: &[u8], part: &[u8]| body.windows(part.len()).any(|window| window == part);
-    for (node, span) in [("worker-1", parts[2]), ("control-1", script[2])] {
+    let has = |body: &[u8], needle: &[u8]| body.windows(needle.len()).any(|window| window == needle);
+    for (node, span) in [("worker-1", fields[2]), ("control-1", caller[2])] {
         eventually(&format!("{node} has exported its span"), || {
             let sent = sent.lock().unwrap();
             let of_node =
-                sent.iter().filter(|body| has(body, node.as_bytes()) && has(body, &bytes(parts[1])));
+                sent.iter().filter(|body| has(body, node.as_bytes()) && has(body, &bytes(fields[1])));
             of_node.into_iter().any(|body| has(body, &bytes(span))).then_some(())
         });
     }

@@ -4,7 +4,7 @@ use std::fs;
 
 use rustix::process::Signal;
 
-use crate::agents::{Agent, Place, Said, eventually};
+use crate::agents::{Agent, CommandOutput, TestEnv, eventually};
 
 /// The worker's configuration. `PLACE` stands for the test's directory.
 const DRIVERS: &str = r#"
@@ -37,47 +37,47 @@ pub(crate) struct Cluster<'a> {
 }
 
 impl<'a> Cluster<'a> {
-    pub(crate) fn start(place: &'a Place) -> Self {
-        for folder in ["box", "shelf", "work"] {
-            fs::create_dir(place.path(folder)).unwrap();
+    pub(crate) fn start(env: &'a TestEnv) -> Self {
+        for dir in ["box", "shelf", "work"] {
+            fs::create_dir(env.path(dir)).unwrap();
         }
-        let folder = place.path("");
-        let folder = folder.to_str().unwrap().trim_end_matches('/');
-        fs::write(place.path("worker.toml"), DRIVERS.replace("PLACE", folder)).unwrap();
-        let control = place.agent("control-1", &[]);
+        let dir = env.path("");
+        let dir = dir.to_str().unwrap().trim_end_matches('/');
+        fs::write(env.path("worker.toml"), DRIVERS.replace("PLACE", dir)).unwrap();
+        let control = env.agent("control-1", &[]);
         control.wait_until_ready();
         let listen = control.listen();
-        let worker = another(place, "worker-1", &listen);
+        let worker = start_worker(env, "worker-1", &listen);
         let cluster = Self { control, worker, listen };
         eventually("the worker is listed", || (cluster.status() == "ready").then_some(()));
         cluster
     }
 
     /// Kills the worker, restarts it, and waits until it is ready.
-    pub(crate) fn restart_worker(&mut self, place: &'a Place) {
+    pub(crate) fn restart_worker(&mut self, env: &'a TestEnv) {
         self.worker.signal(Signal::KILL);
-        self.worker.end();
-        self.worker = another(place, "worker-1", &self.listen);
+        self.worker.wait();
+        self.worker = start_worker(env, "worker-1", &self.listen);
         eventually("the worker is ready again", || (self.status() == "ready").then_some(()));
     }
 
     /// Runs a CLI command against the control node.
-    pub(crate) fn ask(&self, arguments: &[&str]) -> Said {
-        self.control.ask(arguments)
+    pub(crate) fn cli(&self, arguments: &[&str]) -> CommandOutput {
+        self.control.cli(arguments)
     }
 
     /// Applies a job whose tasks fail, and returns the output of the failed `job apply --wait`. Retries,
     /// because the wait can succeed while the program is still running.
-    pub(crate) fn apply_in_vain(&self, file: &str) -> Said {
+    pub(crate) fn apply_failing(&self, file: &str) -> CommandOutput {
         eventually("the job has failed", || {
-            let said = self.ask(&["job", "apply", file, "--wait=30s"]);
-            (said.code == 1).then_some(said)
+            let output = self.cli(&["job", "apply", file, "--wait=30s"]);
+            (output.code == 1).then_some(output)
         })
     }
 
     /// Returns the status of `worker-1` according to the control node.
     pub(crate) fn status(&self) -> String {
-        let nodes = self.ask(&["node", "ls", "-o", "json"]).json();
+        let nodes = self.cli(&["node", "ls", "-o", "json"]).json();
         let worker =
             nodes["nodes"].as_array().unwrap().iter().find(|node| node["node"] == "worker-1").cloned();
         let status = worker.map(|node| node["worker"]["status"].clone()).unwrap_or_default();
@@ -86,16 +86,16 @@ impl<'a> Cluster<'a> {
 }
 
 /// Starts a worker with the configuration that `Cluster::start` has written, and waits until it is ready.
-pub(crate) fn another<'a>(place: &'a Place, node: &str, listen: &str) -> Agent<'a> {
-    let told = ["--role", "worker", "--config", "worker.toml", "--discover", listen];
-    let worker = place.agent(node, &told);
+pub(crate) fn start_worker<'a>(env: &'a TestEnv, node: &str, listen: &str) -> Agent<'a> {
+    let role = ["--role", "worker", "--config", "worker.toml", "--discover", listen];
+    let worker = env.agent(node, &role);
     worker.wait_until_ready();
     worker
 }
 
 /// Builds the arguments of a command to `control-1`: `before`, the socket, and then `--` and `after` if there
 /// are any.
-pub(crate) fn at_control<'a>(before: &[&'a str], behind: &[&'a str]) -> Vec<&'a str> {
-    let dashes: &[&str] = if behind.is_empty() { &[] } else { &["--"] };
-    [before, &["--socket", "control-1.sock"], dashes, behind].concat()
+pub(crate) fn via_control<'a>(before: &[&'a str], after: &[&'a str]) -> Vec<&'a str> {
+    let dashes: &[&str] = if after.is_empty() { &[] } else { &["--"] };
+    [before, &["--socket", "control-1.sock"], dashes, after].concat()
 }

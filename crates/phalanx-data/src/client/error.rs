@@ -6,7 +6,7 @@ use phalanx_base::NodeId;
 
 use crate::cluster::NoAnswer;
 use crate::name::{DataNameError, ObjectName, SetName};
-use crate::part::{PARTS, Part};
+use crate::shard::{PARTS, Part};
 
 /// The failure of a request at one worker.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,9 +30,9 @@ impl From<(NodeId, NoAnswer)> for Refusal {
 }
 
 /// Formats a list of worker failures on one line.
-struct Listed<'r>(&'r [Refusal]);
+struct FailureList<'r>(&'r [Refusal]);
 
-impl fmt::Display for Listed<'_> {
+impl fmt::Display for FailureList<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (number, Refusal { worker, why }) in self.0.iter().enumerate() {
             write!(f, "{}{worker}: {why}", if number == 0 { "" } else { "; " })?;
@@ -63,7 +63,7 @@ pub enum DataError {
         why: String,
     },
     /// A shard of the set has not been assigned to any worker yet.
-    #[error("no worker stores the set {set}: {}", no_places(*.waited_s))]
+    #[error("no worker stores the set {set}: {}", no_placement_hint(*.waited_s))]
     NoPlaces {
         /// The name of the set.
         set: SetName,
@@ -74,7 +74,7 @@ pub enum DataError {
     #[error("there is no object {0}")]
     NotFound(ObjectName),
     /// The replicas that answer do not have the object, but they are too few to confirm that it does not exist.
-    #[error("cannot tell whether the object {name} exists: too few in-sync replicas answer ({}); retry later", Listed(.silent))]
+    #[error("cannot tell whether the object {name} exists: too few in-sync replicas answer ({}); retry later", FailureList(.silent))]
     NotFoundYet {
         /// The name of the object.
         name: ObjectName,
@@ -84,7 +84,7 @@ pub enum DataError {
     /// The object exists, but no replica delivers the bytes of the wanted version intact.
     #[error(
         "cannot read the object {name} from any replica ({}); run `phalanx doctor`, and write the object again if no replica is intact",
-        Listed(.failures)
+        FailureList(.failures)
     )]
     #[non_exhaustive]
     Unreadable {
@@ -97,7 +97,7 @@ pub enum DataError {
     #[error(
         "the list of {set} is incomplete: {} of {PARTS} shards have too few in-sync replicas ({}); retry later, or see `phalanx data show {set}`",
         .shards.len(),
-        Listed(&by_worker(.shards))
+        FailureList(&by_worker(.shards))
     )]
     #[non_exhaustive]
     Incomplete {
@@ -115,7 +115,7 @@ pub enum DataError {
     },
     /// Too few replicas acknowledged the write. If any replica stored it, repair will still copy it to the
     /// others.
-    #[error("the write of {name} reached only {} of {needed} required replicas, but may still take effect ({})", .kept.len(), Listed(.refused))]
+    #[error("the write of {name} reached only {} of {needed} required replicas, but may still take effect ({})", .kept.len(), FailureList(.refused))]
     NotKept {
         /// The name of the object.
         name: ObjectName,
@@ -170,6 +170,6 @@ fn by_worker(shards: &[(Part, Vec<Refusal>)]) -> Vec<Refusal> {
     reasons
 }
 
-fn no_places(waited_s: u64) -> String {
+fn no_placement_hint(waited_s: u64) -> String {
     format!("none was assigned within {waited_s} s; `phalanx data show` shows which workers are allowed")
 }

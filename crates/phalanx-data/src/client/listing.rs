@@ -14,8 +14,8 @@ use super::survey::{Replica, Surveyor};
 use super::{DataError, DataSet, Refusal};
 use crate::entry::Entry;
 use crate::name::ObjectName;
-use crate::part::{PARTS, Part};
-use crate::places::ReplicaState;
+use crate::replica_set::ReplicaState;
+use crate::shard::{PARTS, Part};
 
 /// The fewest names in a page.
 const PAGE_NAMES_MIN: u32 = 16;
@@ -49,7 +49,7 @@ pub struct Listing {
     /// How many of `fetched` precede every object that is still to be fetched.
     ready: usize,
     page_names: u32,
-    silent: Vec<(Part, Vec<Refusal>)>,
+    incomplete: Vec<(Part, Vec<Refusal>)>,
 }
 
 impl DataSet {
@@ -70,11 +70,11 @@ impl DataSet {
             set: self.clone(),
             surveyor: Surveyor::new(self).await?,
             prefix: prefix.to_owned(),
-            cursors: Part::all().map(|part| (part, after.cloned())).collect(),
+            cursors: Part::all().map(|shard| (shard, after.cloned())).collect(),
             fetched: VecDeque::new(),
             ready: 0,
             page_names: PAGE_NAMES_MAX,
-            silent: Vec::new(),
+            incomplete: Vec::new(),
         })
     }
 }
@@ -115,9 +115,11 @@ impl Listing {
     /// # Errors
     /// [`DataError::Incomplete`] names the shards that have too few in-sync replicas.
     pub fn check_complete(&self) -> Result<(), DataError> {
-        match self.silent.is_empty() {
+        match self.incomplete.is_empty() {
             true => Ok(()),
-            false => Err(DataError::Incomplete { set: self.set.set.clone(), shards: self.silent.clone() }),
+            false => {
+                Err(DataError::Incomplete { set: self.set.set.clone(), shards: self.incomplete.clone() })
+            }
         }
     }
 
@@ -125,7 +127,7 @@ impl Listing {
     /// stale.
     #[must_use]
     pub fn silent(&self) -> &[(Part, Vec<Refusal>)] {
-        &self.silent
+        &self.incomplete
     }
 
     /// Skips ahead to the objects whose names sort after `name`, without fetching those in between.
@@ -159,23 +161,23 @@ impl Listing {
         for object in &self.fetched {
             *waiting.entry(Part::of(&object.name)).or_default() += 1;
         }
-        let is_low = |part: &Part| waiting.get(part).is_none_or(|count| *count < self.page_names);
+        let is_low = |shard: &Part| waiting.get(shard).is_none_or(|count| *count < self.page_names);
         self.cursors.keys().copied().filter(is_low).collect()
     }
 
     /// Fetches the next page of each shard, from other replicas where one fails.
-    async fn fetch(&mut self, mut parts: Vec<Part>) {
+    async fn fetch(&mut self, mut shards: Vec<Part>) {
         let mut failed = BTreeMap::new();
         for limit in ATTEMPT_TIMEOUTS {
-            if parts.is_empty() {
+            if shards.is_empty() {
                 return;
             }
-            parts = self.attempt(&parts, limit, &mut failed).await;
+            shards = self.attempt(&shards, limit, &mut failed).await;
         }
-        for part in parts {
-            self.cursors.remove(&part);
+        for shard in shards {
+            self.cursors.remove(&shard);
             self.note_incomplete(
-                part,
+                shard,
                 failed.iter().map(|(worker, why)| Refusal::new(worker, why)).collect(),
             );
         }
@@ -185,15 +187,15 @@ impl Listing {
     /// returned an error to `failed`.
     async fn attempt(
         &mut self,
-        parts: &[Part],
+        shards: &[Part],
         limit: Duration,
         failed: &mut BTreeMap<NodeId, String>,
     ) -> Vec<Part> {
-        let views = self.surveyor.survey(parts, failed, Duration::ZERO).await;
+        let views = self.surveyor.survey(shards, failed, Duration::ZERO).await;
         let sources: Vec<Vec<Replica>> = views.iter().map(sources).collect();
         let (set, mut pages) = (&self.set, Vec::new());
         for (view, sources) in views.iter().zip(&sources) {
-            let after = self.cursors[&view.part].clone();
+            let after = self.cursors[&view.shard].clone();
             let request = PageRequest { prefix: &self.prefix, after, count: self.page_names };
             pages.push(async move { timeout(limit, set.page(view, sources, &request)).await });
         }
@@ -212,7 +214,7 @@ impl Listing {
         let mut again = Vec::new();
         for ((view, sources), page) in views.into_iter().zip(sources).zip(pages) {
             let is_intact = |source: &Replica| {
-                statuses.get(&source.worker).map(|status| status.of(view.part)).is_some_and(|now| {
+                statuses.get(&source.worker).map(|status| status.shard(view.shard)).is_some_and(|now| {
                     let was_reset =
                         now.state == ReplicaState::Filling && source.state != ReplicaState::Filling;
                     !was_reset && now.size.entries >= source.size.entries
@@ -220,33 +222,33 @@ impl Listing {
             };
             match page {
                 Ok(Ok(page)) if sources.iter().all(is_intact) => {
-                    self.accept(view.part, page);
+                    self.accept(view.shard, page);
                     if let Some(shortfall) = view.shortfall {
-                        self.note_incomplete(view.part, shortfall);
+                        self.note_incomplete(view.shard, shortfall);
                     }
                 }
                 Ok(Err(Refusal { worker, why })) => {
                     failed.insert(worker, why);
-                    again.push(view.part);
+                    again.push(view.shard);
                 }
-                _ => again.push(view.part),
+                _ => again.push(view.shard),
             }
         }
         self.fetched.make_contiguous().sort_by(|one, other| one.name.as_str().cmp(other.name.as_str()));
         again
     }
 
-    fn accept(&mut self, part: Part, page: Page) {
+    fn accept(&mut self, shard: Part, page: Page) {
         self.fetched.extend(page.objects);
         match page.resume_after {
-            Some(name) => self.cursors.insert(part, Some(name)),
-            None => self.cursors.remove(&part),
+            Some(name) => self.cursors.insert(shard, Some(name)),
+            None => self.cursors.remove(&shard),
         };
     }
 
-    fn note_incomplete(&mut self, part: Part, reasons: Vec<Refusal>) {
-        if let Err(at) = self.silent.binary_search_by_key(&part, |(part, _)| *part) {
-            self.silent.insert(at, (part, reasons));
+    fn note_incomplete(&mut self, shard: Part, reasons: Vec<Refusal>) {
+        if let Err(at) = self.incomplete.binary_search_by_key(&shard, |(shard, _)| *shard) {
+            self.incomplete.insert(at, (shard, reasons));
         }
     }
 }

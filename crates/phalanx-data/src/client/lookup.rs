@@ -11,13 +11,13 @@ use tokio::time::sleep;
 use super::quorum::{Quorum, REDIRECTS_MAX, Replies, gather};
 use super::{DataError, DataSet, Refusal};
 use crate::cluster::{NoAnswer, ask};
-use crate::depot::{Found, Size, Version};
 use crate::digest::ObjectDigest;
 use crate::entry::{Entry, What};
 use crate::name::ObjectName;
-use crate::part::PartOf;
-use crate::places::Orders;
 use crate::probe::{Probe, ReplicaStatus};
+use crate::replica_set::Orders;
+use crate::shard::PartOf;
+use crate::store::{Found, Size, Version};
 use crate::wire::{CopyAnswer, CopyQuestion};
 
 /// How long a request that benefits from every replica's answer waits for slow replicas, once it has enough
@@ -55,7 +55,7 @@ pub(super) struct Holder {
 
 /// The newest version of an object, and where to read it.
 pub(super) struct Located {
-    pub(super) of: PartOf,
+    pub(super) shard_id: PartOf,
     pub(super) entry: Entry,
     /// The verified bytes of a small object.
     pub(super) content: Option<Bytes>,
@@ -66,13 +66,13 @@ pub(super) struct Located {
 
 /// Returns the newest entry in the answers. Ignores entries up to the floor: they belong to a removed set,
 /// and workers delete them lazily.
-fn newest(replies: &Replies<ReplicaEntry>, orders: &Orders) -> Option<Entry> {
+fn newest(replies: &Replies<ReplicaEntry>, shard_config: &Orders) -> Option<Entry> {
     replies
         .answers
         .values()
         .filter_map(|answer| answer.entry)
         .max()
-        .filter(|entry| entry.stamp > orders.floor)
+        .filter(|entry| entry.stamp > shard_config.floor)
 }
 
 impl DataSet {
@@ -83,22 +83,22 @@ impl DataSet {
         digest: Option<ObjectDigest>,
         linger: Duration,
     ) -> Result<Located, DataError> {
-        let (known, of, _) = self.place(name).await?;
-        let mut quorum = Quorum::new(&known, of.part);
+        let (known, shard_id, _) = self.resolve_shard(name).await?;
+        let mut quorum = Quorum::new(&known, shard_id.part);
         let state = |answer: &ReplicaEntry| answer.status.state;
         let mut redirects = 0;
         let replies = loop {
-            let is_enough = |replies: &Replies<ReplicaEntry>| match newest(replies, &quorum.orders) {
+            let is_enough = |replies: &Replies<ReplicaEntry>| match newest(replies, &quorum.shard_config) {
                 Some(entry) if !replies.answers.values().any(|answer| answer.can_serve(entry)) => false,
                 // A version never changes, so any replica will do. But each replica may have kept other versions.
                 found if digest.is_some() => found.is_some(),
                 _ => quorum.is_met(replies, state),
             };
-            let request = |worker| self.read_entry(worker, &of, name, digest);
-            let replies = gather(quorum.holders(), request, is_enough, pause(linger)).await;
+            let request = |worker| self.read_entry(worker, &shard_id, name, digest);
+            let replies = gather(quorum.holders(), request, is_enough, lazy_sleep(linger)).await;
             let mut has_moved = false;
             for answer in replies.answers.values() {
-                has_moved |= quorum.learn(&answer.status.orders);
+                has_moved |= quorum.learn(&answer.status.shard_config);
             }
             if !has_moved || redirects == REDIRECTS_MAX {
                 break replies;
@@ -106,10 +106,11 @@ impl DataSet {
             redirects += 1;
         };
         let shortfall = quorum.shortfall(&replies, state);
-        let Some(entry) = newest(&replies, &quorum.orders).filter(|entry| entry.what != What::Removed) else {
+        let Some(entry) = newest(&replies, &quorum.shard_config).filter(|entry| entry.what != What::Removed)
+        else {
             return Err(match shortfall {
                 None => DataError::NotFound(name.clone()),
-                Some(silent) => DataError::NotFoundYet { name: name.clone(), silent },
+                Some(unavailable) => DataError::NotFoundYet { name: name.clone(), silent: unavailable },
             });
         };
         let Some(served) = replies.answers.values().find(|answer| answer.can_serve(entry)) else {
@@ -124,7 +125,7 @@ impl DataSet {
             });
         };
         Ok(Located {
-            of,
+            shard_id,
             entry,
             content: served.content.clone(),
             holders: self.rank_holders(&quorum, &replies, entry),
@@ -150,17 +151,20 @@ impl DataSet {
     async fn read_entry(
         &self,
         worker: NodeId,
-        of: &PartOf,
+        shard_id: &PartOf,
         name: &ObjectName,
         digest: Option<ObjectDigest>,
     ) -> Result<ReplicaEntry, NoAnswer> {
         let names = vec![Probe::Shard.request(), (name.clone(), digest)];
-        let question = CopyQuestion::Read { of: of.clone(), names };
-        let found = match ask(self.cluster.as_ref(), &worker, question).await {
+        let message = CopyQuestion::Read { of: shard_id.clone(), names };
+        let found = match ask(self.cluster.as_ref(), &worker, message).await {
             Ok(CopyAnswer::Read(found)) => found,
             Ok(_) => return Err(NoAnswer::Unexpected),
             Err(NoAnswer::Copy(error)) if error.is_damaged() => {
-                return self.damaged_entry(&worker, of, name, digest).await.ok_or(NoAnswer::Copy(error));
+                return self
+                    .damaged_entry(&worker, shard_id, name, digest)
+                    .await
+                    .ok_or(NoAnswer::Copy(error));
             }
             Err(error) => return Err(error),
         };
@@ -185,13 +189,13 @@ impl DataSet {
     async fn damaged_entry(
         &self,
         worker: &NodeId,
-        of: &PartOf,
+        shard_id: &PartOf,
         name: &ObjectName,
         digest: Option<ObjectDigest>,
     ) -> Option<ReplicaEntry> {
-        let status = Probe::decode(self.probe(worker, of).await.ok()?.as_ref()).ok()??.pop()?;
-        let question = CopyQuestion::History { of: of.clone(), name: name.clone() };
-        let Ok(CopyAnswer::History(versions)) = ask(self.cluster.as_ref(), worker, question).await else {
+        let status = Probe::decode(self.probe(worker, shard_id).await.ok()?.as_ref()).ok()??.pop()?;
+        let message = CopyQuestion::History { of: shard_id.clone(), name: name.clone() };
+        let Ok(CopyAnswer::History(versions)) = ask(self.cluster.as_ref(), worker, message).await else {
             return None;
         };
         let is_wanted = |version: &&Version| match digest {
@@ -204,9 +208,9 @@ impl DataSet {
 
     /// Sends only a [`Probe::Shard`] to a worker and returns the answer. A worker older than 0.1.13 answers
     /// `None`.
-    pub(super) async fn probe(&self, worker: &NodeId, of: &PartOf) -> Result<Option<Found>, NoAnswer> {
-        let question = CopyQuestion::Read { of: of.clone(), names: vec![Probe::Shard.request()] };
-        match ask(self.cluster.as_ref(), worker, question).await? {
+    pub(super) async fn probe(&self, worker: &NodeId, shard_id: &PartOf) -> Result<Option<Found>, NoAnswer> {
+        let message = CopyQuestion::Read { of: shard_id.clone(), names: vec![Probe::Shard.request()] };
+        match ask(self.cluster.as_ref(), worker, message).await? {
             CopyAnswer::Read(mut found) => Ok(found.pop().flatten()),
             _ => Err(NoAnswer::Unexpected),
         }
@@ -216,14 +220,14 @@ impl DataSet {
     /// overlap a write quorum.
     pub(super) async fn current_entries(
         &self,
-        of: &PartOf,
-        orders: &Orders,
+        shard_id: &PartOf,
+        shard_config: &Orders,
         name: &ObjectName,
         needed: usize,
     ) -> Replies<ReplicaEntry> {
-        let present: Vec<NodeId> = orders.places.present.iter().cloned().collect();
+        let present: Vec<NodeId> = shard_config.places.present.iter().cloned().collect();
         let enough = needed.max((present.len() + 1).saturating_sub(needed));
-        let request = |worker| self.read_entry(worker, of, name, None);
+        let request = |worker| self.read_entry(worker, shard_id, name, None);
         gather(present, request, |replies| replies.answers.len() >= enough, ready(())).await
     }
 
@@ -233,22 +237,24 @@ impl DataSet {
     /// Fails like [`get`](Self::get).
     pub async fn history(&self, name: &str) -> Result<Vec<Version>, DataError> {
         let name = ObjectName::new(name)?;
-        let (known, of, orders) = self.place(&name).await?;
-        let holders: Vec<NodeId> = orders.places.readers().cloned().collect();
+        let (known, shard_id, shard_config) = self.resolve_shard(&name).await?;
+        let holders: Vec<NodeId> = shard_config.places.readers().cloned().collect();
         let enough = (holders.len() + 1).saturating_sub(known.policy.needed()).max(1);
         let request = |worker: NodeId| {
-            let question = CopyQuestion::History { of: of.clone(), name: name.clone() };
+            let message = CopyQuestion::History { of: shard_id.clone(), name: name.clone() };
             async move {
-                match ask(self.cluster.as_ref(), &worker, question).await? {
+                match ask(self.cluster.as_ref(), &worker, message).await? {
                     CopyAnswer::History(versions) => Ok(versions),
                     _ => Err(NoAnswer::Unexpected),
                 }
             }
         };
         let is_enough = |replies: &Replies<Vec<Version>>| replies.answers.len() >= enough;
-        let replies = gather(holders, request, is_enough, pause(STRAGGLER_WAIT)).await;
+        let replies = gather(holders, request, is_enough, lazy_sleep(STRAGGLER_WAIT)).await;
         let mut versions = BTreeMap::<Entry, Version>::new();
-        for version in replies.answers.into_values().flatten().filter(|one| one.entry.stamp > orders.floor) {
+        for version in
+            replies.answers.into_values().flatten().filter(|one| one.entry.stamp > shard_config.floor)
+        {
             let known = versions.entry(version.entry).or_insert(version);
             // A replica that is behind does not know yet that the version was replaced.
             known.former_since_ms = known.former_since_ms.max(version.former_since_ms);
@@ -263,7 +269,7 @@ impl DataSet {
 }
 
 /// Sleeps for `duration` from the first poll on. A zero duration completes without waiting for a timer tick.
-pub(super) async fn pause(duration: Duration) {
+pub(super) async fn lazy_sleep(duration: Duration) {
     if !duration.is_zero() {
         sleep(duration).await;
     }

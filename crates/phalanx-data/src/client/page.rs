@@ -10,7 +10,7 @@ use super::{DataSet, ObjectInfo, Refusal};
 use crate::cluster::{NoAnswer, ask};
 use crate::entry::{Entry, What};
 use crate::name::ObjectName;
-use crate::part::PartOf;
+use crate::shard::PartOf;
 use crate::wire::{CopyAnswer, CopyQuestion};
 
 /// The maximum number of names in a page, chosen so that the longest names still fit into one message.
@@ -38,7 +38,7 @@ pub(super) fn sources(view: &ShardView) -> Vec<Replica> {
     if phalanx_base::planted!("data-list-one-replica") {
         replicas.truncate(1);
     }
-    let first = usize::from(view.part.number()).checked_rem(replicas.len()).unwrap_or_default();
+    let first = usize::from(view.shard.number()).checked_rem(replicas.len()).unwrap_or_default();
     replicas.rotate_left(first);
     let mut sums = BTreeSet::new();
     replicas.retain(|replica| replica.size.entries > 0 && sums.insert(replica.size.sum));
@@ -53,16 +53,16 @@ impl DataSet {
         sources: &[Replica],
         request: &PageRequest<'_>,
     ) -> Result<Page, Refusal> {
-        let of = PartOf { set: self.set.clone(), part: view.part };
+        let shard_id = PartOf { set: self.set.clone(), part: view.shard };
         let lists: Vec<_> =
-            sources.iter().map(|source| self.list_replica(&source.worker, &of, request)).collect();
+            sources.iter().map(|source| self.list_replica(&source.worker, &shard_id, request)).collect();
         let mut lists = try_join_all(lists).await?;
         // Beyond the end of the shortest full page, some replica's entries are still unknown.
         let full = lists.iter().filter(|list| list.len() >= request.count as usize);
         let resume_after = full.filter_map(|list| list.last()).map(|(name, _)| name).min().cloned();
         let entries = match lists.len() {
             0 | 1 => lists.pop().unwrap_or_default(),
-            _ => self.merge(&of, sources, &lists, resume_after.as_ref()).await?,
+            _ => self.merge(&shard_id, sources, &lists, resume_after.as_ref()).await?,
         };
         let mut objects = Vec::with_capacity(entries.len());
         for (name, entry) in entries {
@@ -76,7 +76,7 @@ impl DataSet {
     /// Merges lists up to the name `end`. Lists omit tombstones, so a replica that lacks a name is asked whether it was removed.
     async fn merge(
         &self,
-        of: &PartOf,
+        shard_id: &PartOf,
         sources: &[Replica],
         lists: &[Vec<(ObjectName, Entry)>],
         end: Option<&ObjectName>,
@@ -93,8 +93,8 @@ impl DataSet {
             while !absent.is_empty() {
                 let names =
                     absent.iter().take(PAGE_NAMES_MAX as usize).map(|name| (name.clone(), None)).collect();
-                let question = CopyQuestion::Read { of: of.clone(), names };
-                let found = match ask(self.cluster.as_ref(), &source.worker, question).await {
+                let message = CopyQuestion::Read { of: shard_id.clone(), names };
+                let found = match ask(self.cluster.as_ref(), &source.worker, message).await {
                     Ok(CopyAnswer::Read(found)) if (1..=absent.len()).contains(&found.len()) => found,
                     answer => return Err(refusal(&source.worker, answer)),
                 };
@@ -111,12 +111,12 @@ impl DataSet {
     async fn list_replica(
         &self,
         worker: &NodeId,
-        of: &PartOf,
+        shard_id: &PartOf,
         request: &PageRequest<'_>,
     ) -> Result<Vec<(ObjectName, Entry)>, Refusal> {
         let (prefix, after) = (request.prefix.to_owned(), request.after.clone());
-        let question = CopyQuestion::List { of: of.clone(), prefix, after, count_max: request.count };
-        match ask(self.cluster.as_ref(), worker, question).await {
+        let message = CopyQuestion::List { of: shard_id.clone(), prefix, after, count_max: request.count };
+        match ask(self.cluster.as_ref(), worker, message).await {
             Ok(CopyAnswer::List(list)) => Ok(list),
             answer => Err(refusal(worker, answer)),
         }

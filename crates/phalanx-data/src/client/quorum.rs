@@ -10,8 +10,8 @@ use phalanx_base::NodeId;
 
 use super::Refusal;
 use crate::cluster::KnownSet;
-use crate::part::Part;
-use crate::places::{Orders, ReplicaState};
+use crate::replica_set::{Orders, ReplicaState};
+use crate::shard::Part;
 
 /// The maximum number of times that one request follows a shard to a newer replica set.
 pub(super) const REDIRECTS_MAX: usize = 3;
@@ -53,33 +53,33 @@ pub(super) async fn gather<T, E: Display, F: Future<Output = Result<T, E>>>(
 /// The workers that may hold a write to one shard, and how many of them must acknowledge it.
 #[derive(Debug, Clone)]
 pub(super) struct Quorum {
-    pub(super) orders: Orders,
+    pub(super) shard_config: Orders,
     write_quorum: usize,
 }
 
 impl Quorum {
-    pub(super) fn new(known: &KnownSet, part: Part) -> Self {
-        Self { orders: known.orders(part), write_quorum: known.policy.needed() }
+    pub(super) fn new(known: &KnownSet, shard: Part) -> Self {
+        Self { shard_config: known.orders(shard), write_quorum: known.policy.needed() }
     }
 
     pub(super) fn holders(&self) -> Vec<NodeId> {
-        self.orders.places.readers().cloned().collect()
+        self.shard_config.places.readers().cloned().collect()
     }
 
     /// Merges a shard configuration that a worker reported. Returns whether the replica set changed, so that
     /// the request must be repeated.
-    pub(super) fn learn(&mut self, orders: &Orders) -> bool {
-        let before = self.orders.places.number;
-        self.orders.learn(orders);
-        self.orders.places.number != before
+    pub(super) fn learn(&mut self, shard_config: &Orders) -> bool {
+        let before = self.shard_config.places.number;
+        self.shard_config.learn(shard_config);
+        self.shard_config.places.number != before
     }
 
     /// Whether the answers together contain every acknowledged write: too few replicas are left out to have acknowledged one by themselves.
     pub(super) fn is_met<T>(&self, replies: &Replies<T>, state: impl Fn(&T) -> ReplicaState) -> bool {
-        let places = &self.orders.places;
+        let replica_set = &self.shard_config.places;
         let has_answered = |worker: &NodeId| replies.answers.contains_key(worker);
         let have_all_replied =
-            places.readers().all(|worker| has_answered(worker) || replies.failures.contains_key(worker));
+            replica_set.readers().all(|worker| has_answered(worker) || replies.failures.contains_key(worker));
         let counts = |worker: &&NodeId| match replies.answers.get(*worker).map(&state) {
             Some(ReplicaState::InSync) => true,
             // The replica's disk may have been rolled back, so it counts only when no better answer can come.
@@ -87,13 +87,13 @@ impl Quorum {
             Some(ReplicaState::Filling) => phalanx_base::planted!("data-filling-believed"),
             None => false,
         };
-        let missing = places.present.len() - places.present.iter().filter(counts).count();
+        let missing = replica_set.present.len() - replica_set.present.iter().filter(counts).count();
         // During a move, a former replica has the older writes and the filling one that replaces it has the newer ones.
-        let stand_ins = match places.readers().all(has_answered) {
-            true => places.former.iter().filter(counts).count(),
+        let substitutes = match replica_set.readers().all(has_answered) {
+            true => replica_set.former.iter().filter(counts).count(),
             false => 0,
         };
-        missing < self.write_quorum.min(places.present.len()) + stand_ins
+        missing < self.write_quorum.min(replica_set.present.len()) + substitutes
     }
 
     /// Returns the reason why each replica does not count towards the quorum, or `None` if the quorum is met.
@@ -107,7 +107,8 @@ impl Quorum {
             Some(_) => None,
             None => replies.failures.get(worker).map(|why| Refusal::new(worker, why)),
         };
-        (!self.is_met(replies, &state)).then(|| self.orders.places.readers().filter_map(reason).collect())
+        (!self.is_met(replies, &state))
+            .then(|| self.shard_config.places.readers().filter_map(reason).collect())
     }
 }
 
@@ -122,11 +123,11 @@ mod tests {
         format!("w{number}").parse().unwrap()
     }
 
-    fn quorum(copies: u8, holders: usize) -> Quorum {
-        let mut orders = Orders::default();
-        orders.places.present = (0..holders.min(copies.into())).map(node).collect();
-        orders.places.former = (copies.into()..holders).map(node).collect();
-        Quorum { orders, write_quorum: Policy::new(copies).needed() }
+    fn quorum(replicas: u8, holders: usize) -> Quorum {
+        let mut shard_config = Orders::default();
+        shard_config.places.present = (0..holders.min(replicas.into())).map(node).collect();
+        shard_config.places.former = (replicas.into()..holders).map(node).collect();
+        Quorum { shard_config, write_quorum: Policy::new(replicas).needed() }
     }
 
     fn replies(states: &[Option<ReplicaState>]) -> Replies<ReplicaState> {

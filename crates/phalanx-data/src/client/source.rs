@@ -15,7 +15,7 @@ use crate::entry::first_half;
 use crate::name::ObjectName;
 
 /// The number of bytes in each chunk of an upload.
-pub(super) const PIECE_BYTES: usize = 256 << 10;
+pub(super) const CHUNK_BYTES: usize = 256 << 10;
 
 /// The source of an object's bytes. The upload to each replica reads it independently.
 #[derive(Clone)]
@@ -30,7 +30,7 @@ pub(super) enum Source {
 pub(super) struct FileSource {
     pub(super) path: PathBuf,
     pub(super) bytes: u64,
-    changed: SystemTime,
+    modified: SystemTime,
 }
 
 pub(super) fn file_error(path: &Path, error: &dyn std::fmt::Display) -> DataError {
@@ -44,15 +44,15 @@ pub(super) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send 
 
 impl FileSource {
     pub(super) fn open(path: &Path) -> io::Result<Self> {
-        let facts = File::open(path)?.metadata()?;
-        if !facts.is_file() {
+        let metadata = File::open(path)?.metadata()?;
+        if !metadata.is_file() {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file"));
         }
-        Ok(Self { path: path.into(), bytes: facts.len(), changed: facts.modified()? })
+        Ok(Self { path: path.into(), bytes: metadata.len(), modified: metadata.modified()? })
     }
 
     pub(super) fn has_changed(&self) -> bool {
-        !Self::open(&self.path).is_ok_and(|now| (now.bytes, now.changed) == (self.bytes, self.changed))
+        !Self::open(&self.path).is_ok_and(|now| (now.bytes, now.modified) == (self.bytes, self.modified))
     }
 }
 
@@ -67,35 +67,35 @@ impl Source {
 
     /// Returns the upload ID, by which replicas recognize a retry. Equal IDs do not imply equal bytes, so
     /// hashes are compared before resuming.
-    pub(super) fn id(&self, name: &ObjectName, lot: u64) -> u128 {
+    pub(super) fn id(&self, name: &ObjectName, nonce: u64) -> u128 {
         let mut hasher = blake3::Hasher::new();
         hasher.update(name.as_str().as_bytes()).update(&[0]);
         match self {
-            Self::Memory(_) | Self::Spool(..) => hasher.update(&lot.to_le_bytes()),
+            Self::Memory(_) | Self::Spool(..) => hasher.update(&nonce.to_le_bytes()),
             Self::File(file) => {
-                let changed = file.changed.duration_since(UNIX_EPOCH).unwrap_or_default();
+                let modified = file.modified.duration_since(UNIX_EPOCH).unwrap_or_default();
                 let path = file.path.as_os_str().as_encoded_bytes();
                 hasher
                     .update(path)
                     .update(&file.bytes.to_le_bytes())
-                    .update(&changed.as_nanos().to_le_bytes())
+                    .update(&modified.as_nanos().to_le_bytes())
             }
         };
         first_half(hasher.finalize())
     }
 
-    fn piece(&self, at: u64, open: &mut Option<File>) -> io::Result<Bytes> {
+    fn chunk(&self, at: u64, open: &mut Option<File>) -> io::Result<Bytes> {
         match self {
             Self::Memory(content) => {
                 let from = usize::try_from(at).unwrap_or(usize::MAX).min(content.len());
-                Ok(content.slice(from..content.len().min(from + PIECE_BYTES)))
+                Ok(content.slice(from..content.len().min(from + CHUNK_BYTES)))
             }
             Self::Spool(file, _) => {
                 let mut file = file.lock().unwrap_or_else(PoisonError::into_inner);
                 file.seek(SeekFrom::Start(at))?;
-                let mut piece = Vec::with_capacity(PIECE_BYTES);
-                (&*file).take(PIECE_BYTES as u64).read_to_end(&mut piece)?;
-                Ok(piece.into())
+                let mut chunk = Vec::with_capacity(CHUNK_BYTES);
+                (&*file).take(CHUNK_BYTES as u64).read_to_end(&mut chunk)?;
+                Ok(chunk.into())
             }
             Self::File(source) => {
                 let file = match open {
@@ -107,10 +107,10 @@ impl Source {
                     }
                 };
                 // If the file grows, read only up to its original size.
-                let left = source.bytes.saturating_sub(at).min(PIECE_BYTES as u64);
-                let mut piece = Vec::with_capacity(PIECE_BYTES);
-                file.take(left).read_to_end(&mut piece)?;
-                Ok(piece.into())
+                let left = source.bytes.saturating_sub(at).min(CHUNK_BYTES as u64);
+                let mut chunk = Vec::with_capacity(CHUNK_BYTES);
+                file.take(left).read_to_end(&mut chunk)?;
+                Ok(chunk.into())
             }
         }
     }
@@ -121,12 +121,12 @@ impl Source {
         blocking(move || {
             let (mut hasher, mut at, mut open) = (blake3::Hasher::new(), 0, None);
             while at < upto {
-                let piece = source.piece(at, &mut open)?;
-                if piece.is_empty() {
+                let chunk = source.chunk(at, &mut open)?;
+                if chunk.is_empty() {
                     break;
                 }
-                let wanted = piece.len().min(usize::try_from(upto - at).unwrap_or(usize::MAX));
-                hasher.update(&piece[..wanted]);
+                let wanted = chunk.len().min(usize::try_from(upto - at).unwrap_or(usize::MAX));
+                hasher.update(&chunk[..wanted]);
                 at += wanted as u64;
             }
             Ok(hasher.finalize().into())
@@ -137,26 +137,26 @@ impl Source {
     pub(super) fn chunks<T: Fn(u64) + Send + 'static>(
         &self,
         from: u64,
-        tell: T,
+        on_progress: T,
     ) -> impl Stream<Item = io::Result<Bytes>> + Send + use<T> {
         let source = self.clone();
-        stream::unfold((source, from, None, tell), |(source, at, mut open, tell)| async move {
+        stream::unfold((source, from, None, on_progress), |(source, at, mut open, on_progress)| async move {
             let read = blocking(move || {
-                let piece = source.piece(at, &mut open);
-                (source, open, piece)
+                let chunk = source.chunk(at, &mut open);
+                (source, open, chunk)
             });
-            let (source, open, piece) = match read.await {
+            let (source, open, chunk) = match read.await {
                 Ok(read) => read,
-                Err(error) => return Some((Err(error), (Self::Memory(Bytes::new()), 0, None, tell))),
+                Err(error) => return Some((Err(error), (Self::Memory(Bytes::new()), 0, None, on_progress))),
             };
-            match piece {
-                Ok(piece) if piece.is_empty() => None,
-                Ok(piece) => {
-                    let next = at + piece.len() as u64;
-                    tell(next);
-                    Some((Ok(piece), (source, next, open, tell)))
+            match chunk {
+                Ok(chunk) if chunk.is_empty() => None,
+                Ok(chunk) => {
+                    let next = at + chunk.len() as u64;
+                    on_progress(next);
+                    Some((Ok(chunk), (source, next, open, on_progress)))
                 }
-                Err(error) => Some((Err(error), (source, at, open, tell))),
+                Err(error) => Some((Err(error), (source, at, open, on_progress))),
             }
         })
     }

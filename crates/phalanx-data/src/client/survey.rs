@@ -5,23 +5,23 @@ use std::time::Duration;
 
 use phalanx_base::NodeId;
 
-use super::lookup::pause;
+use super::lookup::lazy_sleep;
 use super::quorum::{Quorum, REDIRECTS_MAX, Replies, gather};
 use super::{DataError, DataSet, Refusal};
 use crate::cluster::{NoAnswer, ask};
-use crate::depot::Size;
-use crate::part::{PARTS, Part, PartOf};
-use crate::places::ReplicaState;
 use crate::probe::{Probe, ReplicaStatus};
-use crate::stamp::Stamp;
+use crate::replica_set::ReplicaState;
+use crate::shard::{PARTS, Part, PartOf};
+use crate::store::Size;
+use crate::timestamp::Stamp;
 use crate::wire::{CopyAnswer, CopyQuestion};
 
 /// A worker's status for every shard of a set.
 pub(super) struct WorkerStatus(Vec<ReplicaStatus>);
 
 impl WorkerStatus {
-    pub(super) fn of(&self, part: Part) -> &ReplicaStatus {
-        &self.0[usize::from(part.number())]
+    pub(super) fn shard(&self, shard: Part) -> &ReplicaStatus {
+        &self.0[usize::from(shard.number())]
     }
 }
 
@@ -37,7 +37,7 @@ pub(crate) struct Replica {
 
 /// The result of a survey for one shard: the replicas that answered, and whether they form a read quorum.
 pub(crate) struct ShardView {
-    pub(crate) part: Part,
+    pub(crate) shard: Part,
     pub(crate) replicas: Vec<Replica>,
     /// Why these replicas may lack an acknowledged write; `None` if they are a read quorum.
     pub(crate) shortfall: Option<Vec<Refusal>>,
@@ -53,11 +53,11 @@ pub(crate) struct Surveyor {
 
 impl Surveyor {
     pub(crate) async fn new(set: &DataSet) -> Result<Self, DataError> {
-        let parts: Vec<Part> = Part::all().collect();
-        let known = set.placed(&parts).await?;
+        let shards: Vec<Part> = Part::all().collect();
+        let known = set.wait_for_placement(&shards).await?;
         Ok(Self {
             set: set.clone(),
-            quorums: Part::all().map(|part| (part, Quorum::new(&known, part))).collect(),
+            quorums: Part::all().map(|shard| (shard, Quorum::new(&known, shard))).collect(),
         })
     }
 
@@ -65,15 +65,15 @@ impl Surveyor {
     /// in `failed`.
     pub(crate) async fn survey(
         &mut self,
-        parts: &[Part],
+        shards: &[Part],
         failed: &BTreeMap<NodeId, String>,
         linger: Duration,
     ) -> Vec<ShardView> {
         let mut redirects = 0;
         let replies = loop {
             let mut workers: BTreeSet<NodeId> = BTreeSet::new();
-            for part in parts {
-                workers.extend(self.quorums[part].holders());
+            for shard in shards {
+                workers.extend(self.quorums[shard].holders());
             }
             let set = &self.set;
             let request = |worker: NodeId| async move {
@@ -83,13 +83,15 @@ impl Surveyor {
                 }
             };
             let is_enough = |replies: &Replies<WorkerStatus>| {
-                parts.iter().all(|part| self.quorums[part].is_met(replies, |status| status.of(*part).state))
+                shards
+                    .iter()
+                    .all(|shard| self.quorums[shard].is_met(replies, |status| status.shard(*shard).state))
             };
-            let replies = gather(workers.into_iter().collect(), request, is_enough, pause(linger)).await;
+            let replies = gather(workers.into_iter().collect(), request, is_enough, lazy_sleep(linger)).await;
             let mut has_moved = false;
-            for (part, quorum) in &mut self.quorums {
+            for (shard, quorum) in &mut self.quorums {
                 for status in replies.answers.values() {
-                    has_moved |= quorum.learn(&status.of(*part).orders);
+                    has_moved |= quorum.learn(&status.shard(*shard).shard_config);
                 }
             }
             if !has_moved || redirects == REDIRECTS_MAX {
@@ -97,29 +99,34 @@ impl Surveyor {
             }
             redirects += 1;
         };
-        parts.iter().map(|part| view(*part, &self.quorums[part], &replies)).collect()
+        shards.iter().map(|shard| view(*shard, &self.quorums[shard], &replies)).collect()
     }
 }
 
-fn view(part: Part, quorum: &Quorum, replies: &Replies<WorkerStatus>) -> ShardView {
-    let places = &quorum.orders.places;
+fn view(shard: Part, quorum: &Quorum, replies: &Replies<WorkerStatus>) -> ShardView {
+    let replica_set = &quorum.shard_config.places;
     let replica = |worker: &NodeId| {
-        let ReplicaStatus { state, size, .. } = *replies.answers.get(worker)?.of(part);
-        Some(Replica { worker: worker.clone(), state, size, is_present: places.present.contains(worker) })
+        let ReplicaStatus { state, size, .. } = *replies.answers.get(worker)?.shard(shard);
+        Some(Replica {
+            worker: worker.clone(),
+            state,
+            size,
+            is_present: replica_set.present.contains(worker),
+        })
     };
     ShardView {
-        part,
-        replicas: places.readers().filter_map(replica).collect(),
-        shortfall: quorum.shortfall(replies, |status| status.of(part).state),
-        floor: quorum.orders.floor,
+        shard,
+        replicas: replica_set.readers().filter_map(replica).collect(),
+        shortfall: quorum.shortfall(replies, |status| status.shard(shard).state),
+        floor: quorum.shard_config.floor,
     }
 }
 
 impl DataSet {
     pub(super) async fn worker_status(&self, worker: &NodeId) -> Result<WorkerStatus, NoAnswer> {
         let (cluster, probe) = (self.cluster.as_ref(), Probe::Set.request());
-        let question = CopyQuestion::Read { of: PartOf::holding(&self.set, &probe.0), names: vec![probe] };
-        let CopyAnswer::Read(found) = ask(cluster, worker, question).await? else {
+        let message = CopyQuestion::Read { of: PartOf::holding(&self.set, &probe.0), names: vec![probe] };
+        let CopyAnswer::Read(found) = ask(cluster, worker, message).await? else {
             return Err(NoAnswer::Unexpected);
         };
         match Probe::decode(found.first().ok_or(NoAnswer::Unexpected)?.as_ref())? {
@@ -133,7 +140,7 @@ impl DataSet {
             return Err(NoAnswer::Unexpected);
         };
         let sizes: BTreeMap<Part, Size> = sizes.into_iter().collect();
-        let status = |part| ReplicaStatus::assumed(sizes.get(&part).copied().unwrap_or_default());
+        let status = |shard| ReplicaStatus::assumed(sizes.get(&shard).copied().unwrap_or_default());
         Ok(WorkerStatus(Part::all().map(status).collect()))
     }
 }

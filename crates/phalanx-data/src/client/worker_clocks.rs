@@ -12,8 +12,8 @@ use tokio::time::Instant;
 use super::DataSet;
 use super::quorum::gather;
 use crate::cluster::NoAnswer;
-use crate::part::{Part, PartOf};
-use crate::places::Orders;
+use crate::replica_set::Orders;
+use crate::shard::{Part, PartOf};
 
 /// How long a sample of the workers' clocks is reused.
 const SAMPLE_LIFETIME: Duration = Duration::from_secs(10);
@@ -33,10 +33,15 @@ pub(super) struct WorkerClocks(Arc<OnceLock<Vec<Mutex<Option<Sample>>>>>);
 impl DataSet {
     /// Returns a time that the clocks of `needed` replicas have reached, so that a single fast clock has no
     /// effect. Returns `None` if too few replicas answer.
-    pub(super) async fn workers_ms(&self, of: &PartOf, orders: &Orders, needed: usize) -> Option<u64> {
+    pub(super) async fn workers_ms(
+        &self,
+        shard_id: &PartOf,
+        shard_config: &Orders,
+        needed: usize,
+    ) -> Option<u64> {
         let begun = Instant::now();
         let samples = self.clocks.0.get_or_init(|| Part::all().map(|_| Mutex::default()).collect());
-        let mut last = samples.get(usize::from(of.part.number()))?.lock().await;
+        let mut last = samples.get(usize::from(shard_id.part.number()))?.lock().await;
         let is_current = |sample: &Sample| match sample.workers_ms {
             Some(_) => sample.taken.elapsed() < SAMPLE_LIFETIME,
             None => sample.taken > begun,
@@ -47,9 +52,9 @@ impl DataSet {
         }
         // A worker older than 0.1.13 reports no time. It rejects an expired write by its own clock.
         let request = |worker: NodeId| async move {
-            Ok::<_, NoAnswer>(self.probe(&worker, of).await?.map_or(0, |found| found.entry.stamp.ms))
+            Ok::<_, NoAnswer>(self.probe(&worker, shard_id).await?.map_or(0, |found| found.entry.stamp.ms))
         };
-        let present = orders.places.present.iter().cloned().collect();
+        let present = shard_config.places.present.iter().cloned().collect();
         let times =
             gather(present, request, |replies| replies.answers.len() >= needed, ready(())).await.answers;
         let workers_ms = times.values().copied().min().filter(|_| times.len() >= needed);

@@ -7,8 +7,8 @@ use phalanx_jobs::{AnyError, JobClass, Nothing, Payload};
 use serde::{Deserialize, Serialize};
 
 use crate::name::SetName;
-use crate::part::Part;
-use crate::stamp::Stamp;
+use crate::shard::Part;
+use crate::timestamp::Stamp;
 
 /// Stores the records of one replica in a structure that can answer queries.
 ///
@@ -37,7 +37,7 @@ pub trait Engine: Sized + Send + 'static {
     ///
     /// # Errors
     /// Returns an error if the stored state cannot be opened.
-    fn open(folder: &Path) -> Result<Self, AnyError>;
+    fn open(directory: &Path) -> Result<Self, AnyError>;
 
     /// Returns the highest sequence number that was [applied](Self::apply). Persist it atomically with the
     /// data, so that a crash cannot keep one without the other.

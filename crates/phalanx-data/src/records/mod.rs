@@ -6,11 +6,11 @@
 //! in that order (`catch_up`). Each record therefore counts once, even on a replica that is being filled,
 //! after a restart, or if a writer sent it twice. `query_plan` decides which worker answers for which shard.
 
-mod asking;
+mod catch_up;
 mod engine;
-mod feeding;
-mod inserting;
-mod querying;
+mod insert;
+mod query;
+mod query_plan;
 mod server;
 #[cfg(test)]
 mod tests;
@@ -18,22 +18,22 @@ mod tests;
 use std::marker::PhantomData;
 
 pub use engine::{Engine, Records, RecordsQuery, Stamped};
-pub use querying::Answer;
+pub use query::Answer;
 pub use server::RecordServer;
 
 use crate::client::DataSet;
-use inserting::Inserting;
+use insert::InsertQueue;
 
 /// A handle for inserting and querying a set's records with the engine `E`. Clones share the insert queue.
 pub struct RecordSet<E: Engine> {
     set: DataSet,
-    inserting: Inserting<E>,
+    inserts: InsertQueue<E>,
     engine: PhantomData<fn() -> E>,
 }
 
 impl<E: Engine> Clone for RecordSet<E> {
     fn clone(&self) -> Self {
-        Self { set: self.set.clone(), inserting: self.inserting.clone(), engine: PhantomData }
+        Self { set: self.set.clone(), inserts: self.inserts.clone(), engine: PhantomData }
     }
 }
 
@@ -42,6 +42,6 @@ impl DataSet {
     /// a [`RecordServer`] for it.
     #[must_use]
     pub fn records<E: Engine>(&self) -> RecordSet<E> {
-        RecordSet { set: self.clone(), inserting: Inserting::default(), engine: PhantomData }
+        RecordSet { set: self.clone(), inserts: InsertQueue::default(), engine: PhantomData }
     }
 }

@@ -6,28 +6,33 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use phalanx_jobs::{AnyError, JobHandler, RequestContext};
 
+use super::catch_up::{OpenEngine, catch_up};
 use super::engine::{Engine, Records, RecordsQuery};
-use super::feeding::{Fed, feed};
-use crate::depot::Depot;
-use crate::part::{Part, PartOf};
 use crate::server::{DataServer, ExpiryClock};
+use crate::shard::{Part, PartOf};
+use crate::store::ReplicaStore;
 
 /// The engine of each replica. A query locks the engine while it runs.
-type Engines<E> = Mutex<BTreeMap<PartOf, Arc<Mutex<Option<Fed<E>>>>>>;
+type Engines<E> = Mutex<BTreeMap<PartOf, Arc<Mutex<Option<OpenEngine<E>>>>>>;
 
 /// Answers queries about the records that a [`DataServer`] stores. Register it as the handler of [`Records`],
 /// in addition to that server. Clones share the engines.
 pub struct RecordServer<E: Engine> {
-    depot: Arc<Depot>,
+    store: Arc<ReplicaStore>,
     clock: Arc<ExpiryClock>,
-    folder: PathBuf,
+    directory: PathBuf,
     engines: Arc<Engines<E>>,
 }
 
 impl<E: Engine> Clone for RecordServer<E> {
     fn clone(&self) -> Self {
-        let Self { depot, clock, folder, engines } = self;
-        Self { depot: depot.clone(), clock: clock.clone(), folder: folder.clone(), engines: engines.clone() }
+        let Self { store, clock, directory, engines } = self;
+        Self {
+            store: store.clone(),
+            clock: clock.clone(),
+            directory: directory.clone(),
+            engines: engines.clone(),
+        }
     }
 }
 
@@ -39,38 +44,39 @@ impl<E: Engine> RecordServer<E> {
     /// Creates a server for the records in `data`. The engines are stored in the same data directory.
     #[must_use]
     pub fn new(data: &DataServer) -> Self {
-        let (depot, clock) = data.parts();
-        let folder = depot.folder().join("engines");
-        Self { depot, clock, folder, engines: Arc::default() }
+        let (store, clock) = data.store_and_clock();
+        let directory = store.directory().join("engines");
+        Self { store, clock, directory, engines: Arc::default() }
     }
 
     /// Runs a query on one replica.
-    fn ask(&self, of: &PartOf, query: &E::Query) -> Result<E::Found, AnyError> {
-        let place = lock(&self.engines).entry(of.clone()).or_default().clone();
-        let answer = self.ask_at(&place, of, query);
+    fn query_replica(&self, shard_id: &PartOf, query: &E::Query) -> Result<E::Found, AnyError> {
+        let slot = lock(&self.engines).entry(shard_id.clone()).or_default().clone();
+        let answer = self.query_slot(&slot, shard_id, query);
         let mut engines = lock(&self.engines);
         // Remove an empty slot, or callers could fill the memory by querying unknown shards. Any other holder
         // of the slot repeats this check when it is done.
-        if Arc::strong_count(&place) == 2 && lock(&place).is_none() {
-            engines.remove(of);
+        if Arc::strong_count(&slot) == 2 && lock(&slot).is_none() {
+            engines.remove(shard_id);
         }
         // Drop the slot before the lock, since other holders check its reference count.
-        drop(place);
+        drop(slot);
         answer
     }
 
-    fn ask_at(
+    fn query_slot(
         &self,
-        place: &Mutex<Option<Fed<E>>>,
-        of: &PartOf,
+        slot: &Mutex<Option<OpenEngine<E>>>,
+        shard_id: &PartOf,
         query: &E::Query,
     ) -> Result<E::Found, AnyError> {
-        let mut place = lock(place);
+        let mut slot = lock(slot);
         // An engine that fails is dropped, and reopened for the next query.
-        let fed = feed::<E>(&self.depot, &self.folder, of, self.clock.agreed_ms(), place.take())?;
-        let fed = fed.ok_or("this worker has no replica of the shard")?;
-        let found = fed.query(query);
-        *place = Some(fed);
+        let engine =
+            catch_up::<E>(&self.store, &self.directory, shard_id, self.clock.agreed_ms(), slot.take())?;
+        let engine = engine.ok_or("this worker has no replica of the shard")?;
+        let found = engine.query(query);
+        *slot = Some(engine);
         found
     }
 
@@ -80,12 +86,12 @@ impl<E: Engine> RecordServer<E> {
         lock(&self.engines).len()
     }
 
-    pub(super) fn answer(&self, asked: &RecordsQuery<E::Query>) -> (E::Found, Vec<(Part, AnyError)>) {
+    pub(super) fn answer(&self, request: &RecordsQuery<E::Query>) -> (E::Found, Vec<(Part, AnyError)>) {
         let (mut found, mut missing) = (Vec::new(), Vec::new());
-        for part in &asked.parts {
-            match self.ask(&PartOf { set: asked.set.clone(), part: *part }, &asked.query) {
+        for shard in &request.parts {
+            match self.query_replica(&PartOf { set: request.set.clone(), part: *shard }, &request.query) {
                 Ok(one) => found.push(one),
-                Err(error) => missing.push((*part, error)),
+                Err(error) => missing.push((*shard, error)),
             }
         }
         (E::merge(found), missing)
@@ -96,9 +102,9 @@ impl<E: Engine> JobHandler<Records<E>> for RecordServer<E> {
     async fn request(
         &self,
         cx: RequestContext,
-        asked: RecordsQuery<E::Query>,
+        request: RecordsQuery<E::Query>,
     ) -> Result<(E::Found, Vec<(Part, AnyError)>), AnyError> {
         let server = self.clone();
-        Ok(cx.blocking(move || server.answer(&asked)).await?)
+        Ok(cx.blocking(move || server.answer(&request)).await?)
     }
 }

@@ -11,17 +11,17 @@ use phalanx_jobs::AnyError;
 use proptest::prelude::*;
 use tempfile::TempDir;
 
+use super::catch_up::{OpenEngine, catch_up};
 use super::engine::{Engine, RecordsQuery, Stamped};
-use super::feeding::{Fed, feed};
 use super::server::RecordServer;
-use crate::depot::{Content, Depot, DepotConfig, Released, Write, Written};
 use crate::digest::ObjectDigest;
 use crate::entry::{Entry, What};
 use crate::name::ObjectName;
-use crate::part::{Part, PartOf};
-use crate::places::{Orders, Places, PlacesNumber};
+use crate::replica_set::{Orders, Places, PlacesNumber};
 use crate::server::DataServer;
-use crate::stamp::Stamp;
+use crate::shard::{Part, PartOf};
+use crate::store::{Content, Released, ReplicaStore, ReplicaStoreConfig, Write, Written};
+use crate::timestamp::Stamp;
 
 /// A test engine that stores its records, which are numbers, in one file.
 struct Numbers {
@@ -31,7 +31,7 @@ struct Numbers {
 }
 
 impl Numbers {
-    fn keep(&self) -> Result<(), AnyError> {
+    fn persist(&self) -> Result<(), AnyError> {
         let new = self.file.with_extension("new");
         fs::write(&new, postcard::to_stdvec(&(self.applied, &self.numbers))?)?;
         Ok(fs::rename(new, &self.file)?)
@@ -45,8 +45,8 @@ impl Engine for Numbers {
     type Query = ();
     type Found = Vec<u32>;
 
-    fn open(folder: &Path) -> Result<Self, AnyError> {
-        let file = folder.join("numbers");
+    fn open(directory: &Path) -> Result<Self, AnyError> {
+        let file = directory.join("numbers");
         let (applied, numbers) =
             if file.exists() { postcard::from_bytes(&fs::read(&file)?)? } else { Default::default() };
         Ok(Self { file, applied, numbers })
@@ -59,12 +59,12 @@ impl Engine for Numbers {
     fn apply(&mut self, upto: u64, records: &[Stamped<u32>]) -> Result<(), AnyError> {
         self.numbers.extend(records.iter().map(|record| (record.stamp.ms, record.record)));
         self.applied = upto;
-        self.keep()
+        self.persist()
     }
 
     fn forget(&mut self, before_ms: u64) -> Result<(), AnyError> {
         self.numbers.retain(|(ms, _)| *ms >= before_ms);
-        self.keep()
+        self.persist()
     }
 
     fn query(&self, (): &()) -> Result<Vec<u32>, AnyError> {
@@ -78,9 +78,9 @@ impl Engine for Numbers {
 
 /// A worker with one replica, and the records that it should have.
 struct Worker {
-    folder: TempDir,
-    depot: Depot,
-    fed: Option<Fed<Numbers>>,
+    directory: TempDir,
+    store: ReplicaStore,
+    engine: Option<OpenEngine<Numbers>>,
     expected: BTreeSet<u32>,
 }
 
@@ -90,11 +90,11 @@ enum Action {
     Insert,
     InsertAtBoth,
     Fill,
-    Ask,
+    Query,
     Restart,
     LoseEngine,
-    SpoilEngine,
-    LetGo,
+    CorruptEngine,
+    Release,
 }
 
 const NOW_MS: u64 = 1_000_000;
@@ -103,28 +103,28 @@ fn node(worker: usize) -> NodeId {
     format!("w{worker}").parse().unwrap()
 }
 
-fn part() -> PartOf {
+fn shard_id() -> PartOf {
     PartOf { set: "heat".parse().unwrap(), part: Part::try_from(0).unwrap() }
 }
 
-fn config() -> DepotConfig {
-    DepotConfig { cluster: "media".to_owned(), bytes_max: 1 << 30 }
+fn config() -> ReplicaStoreConfig {
+    ReplicaStoreConfig { cluster: "media".to_owned(), bytes_max: 1 << 30 }
 }
 
-fn orders(count: u64, present: &[usize]) -> Orders {
+fn shard_config(count: u64, present: &[usize]) -> Orders {
     let present = present.iter().map(|worker| node(*worker)).collect();
-    let places = Places { number: PlacesNumber { count, lot: 0 }, present, former: BTreeSet::new() };
-    Orders { places, ..Orders::default() }
+    let replica_set = Places { number: PlacesNumber { count, lot: 0 }, present, former: BTreeSet::new() };
+    Orders { places: replica_set, ..Orders::default() }
 }
 
-fn write(number: u32, orders: &Orders) -> Write {
-    let mut names = (0..).map(|lot| ObjectName::new(&format!("{number}-{lot}")).unwrap());
+fn write(number: u32, shard_config: &Orders) -> Write {
+    let mut names = (0..).map(|suffix| ObjectName::new(&format!("{number}-{suffix}")).unwrap());
     let content: Bytes = postcard::to_stdvec(&vec![number]).unwrap().into();
     let what = What::Records { bytes: content.len() as u64, digest: ObjectDigest::of(&content) };
     Write {
-        of: part(),
-        orders: orders.clone(),
-        name: names.find(|name| Part::of(name) == part().part).unwrap(),
+        of: shard_id(),
+        orders: shard_config.clone(),
+        name: names.find(|name| Part::of(name) == shard_id().part).unwrap(),
         entry: Entry { stamp: Stamp { ms: NOW_MS + u64::from(number), lot: 1 }, what },
         content: Content::Small(content),
     }
@@ -132,49 +132,57 @@ fn write(number: u32, orders: &Orders) -> Write {
 
 impl Worker {
     fn new() -> Self {
-        let folder = TempDir::new().unwrap();
-        let depot = Depot::open(folder.path(), config()).unwrap();
-        Self { folder, depot, fed: None, expected: BTreeSet::new() }
+        let directory = TempDir::new().unwrap();
+        let store = ReplicaStore::open(directory.path(), config()).unwrap();
+        Self { directory, store, engine: None, expected: BTreeSet::new() }
     }
 
     fn engines(&self) -> PathBuf {
-        self.folder.path().join("engines")
+        self.directory.path().join("engines")
     }
 
-    fn insert(&mut self, me: usize, number: u32, orders: &Orders) {
-        let written = self.depot.write(NOW_MS, &node(me), &[write(number, orders)]).unwrap();
+    fn insert(&mut self, me: usize, number: u32, shard_config: &Orders) {
+        let written = self.store.write(NOW_MS, &node(me), &[write(number, shard_config)]).unwrap();
         assert_eq!(written, [Written::Kept]);
         self.expected.insert(number);
     }
 
-    fn ask(&mut self) -> Vec<u32> {
-        let fed = feed::<Numbers>(&self.depot, &self.engines(), &part(), NOW_MS, self.fed.take()).unwrap();
-        let mut found = fed.as_ref().map(|fed| fed.query(&()).unwrap()).unwrap_or_default();
-        self.fed = fed;
+    fn query(&mut self) -> Vec<u32> {
+        let engine =
+            catch_up::<Numbers>(&self.store, &self.engines(), &shard_id(), NOW_MS, self.engine.take())
+                .unwrap();
+        let mut found = engine.as_ref().map(|engine| engine.query(&()).unwrap()).unwrap_or_default();
+        self.engine = engine;
         found.sort_unstable();
         found
     }
 
     fn restart(self) -> Self {
-        let Self { folder, depot, expected, .. } = self;
-        drop(depot);
-        let depot = Depot::open(folder.path(), config()).unwrap();
-        Self { folder, depot, fed: None, expected }
+        let Self { directory, store, expected, .. } = self;
+        drop(store);
+        let store = ReplicaStore::open(directory.path(), config()).unwrap();
+        Self { directory, store, engine: None, expected }
     }
 }
 
-fn take(workers: &mut BTreeMap<usize, Worker>, me: usize, action: Action, next: u32, places: &mut u64) {
-    let both = orders(*places, &[0, 1]);
+fn perform(
+    workers: &mut BTreeMap<usize, Worker>,
+    me: usize,
+    action: Action,
+    next: u32,
+    replica_set_number: &mut u64,
+) {
+    let both = shard_config(*replica_set_number, &[0, 1]);
     match action {
         Action::Insert => workers.get_mut(&me).unwrap().insert(me, next, &both),
         Action::InsertAtBoth => workers.iter_mut().for_each(|(me, worker)| worker.insert(*me, next, &both)),
         Action::Fill => {
-            let given = workers[&(1 - me)].expected.clone();
-            given.into_iter().for_each(|number| workers.get_mut(&me).unwrap().insert(me, number, &both));
+            let source = workers[&(1 - me)].expected.clone();
+            source.into_iter().for_each(|number| workers.get_mut(&me).unwrap().insert(me, number, &both));
         }
-        Action::Ask => {
+        Action::Query => {
             let worker = workers.get_mut(&me).unwrap();
-            assert_eq!(worker.ask(), worker.expected.iter().copied().collect::<Vec<_>>());
+            assert_eq!(worker.query(), worker.expected.iter().copied().collect::<Vec<_>>());
         }
         Action::Restart => {
             let worker = workers.remove(&me).unwrap().restart();
@@ -182,25 +190,25 @@ fn take(workers: &mut BTreeMap<usize, Worker>, me: usize, action: Action, next: 
         }
         Action::LoseEngine => {
             let worker = workers.get_mut(&me).unwrap();
-            worker.fed = None;
+            worker.engine = None;
             // The directory does not exist before the first query.
             let _ = fs::remove_dir_all(worker.engines());
         }
-        Action::SpoilEngine => {
+        Action::CorruptEngine => {
             let worker = workers.get_mut(&me).unwrap();
-            if let Some(fed) = worker.fed.take() {
-                fs::write(&fed.engine().file, "nonsense").unwrap();
+            if let Some(engine) = worker.engine.take() {
+                fs::write(&engine.engine().file, "nonsense").unwrap();
             }
         }
-        Action::LetGo => {
-            *places += 1;
+        Action::Release => {
+            *replica_set_number += 1;
             let worker = workers.get_mut(&me).unwrap();
-            let elsewhere = orders(*places, &[1 - me]);
-            worker.depot.learn(&part(), &elsewhere).unwrap();
-            let released = worker.depot.release(&part(), elsewhere.places.number, &node(me)).unwrap();
+            let elsewhere = shard_config(*replica_set_number, &[1 - me]);
+            worker.store.learn(&shard_id(), &elsewhere).unwrap();
+            let released = worker.store.release(&shard_id(), elsewhere.places.number, &node(me)).unwrap();
             assert_eq!(released, Released::Gone);
             worker.expected.clear();
-            *places += 1;
+            *replica_set_number += 1;
         }
     }
 }
@@ -210,11 +218,11 @@ fn actions() -> impl Strategy<Value = Action> {
         3 => Just(Action::Insert),
         3 => Just(Action::InsertAtBoth),
         3 => Just(Action::Fill),
-        4 => Just(Action::Ask),
+        4 => Just(Action::Query),
         1 => Just(Action::Restart),
         1 => Just(Action::LoseEngine),
-        1 => Just(Action::SpoilEngine),
-        1 => Just(Action::LetGo),
+        1 => Just(Action::CorruptEngine),
+        1 => Just(Action::Release),
     ]
 }
 
@@ -224,49 +232,50 @@ proptest! {
     #[test]
     fn each_record_counts_once(actions in proptest::collection::vec((0_usize..2, actions()), 1..20)) {
         let mut workers: BTreeMap<usize, Worker> = (0..2).map(|me| (me, Worker::new())).collect();
-        let mut places = 1;
+        let mut replica_set_number = 1;
         for (next, (me, action)) in (0..).zip(actions) {
-            take(&mut workers, me, action, next, &mut places);
+            perform(&mut workers, me, action, next, &mut replica_set_number);
         }
         for me in 0..2 {
-            take(&mut workers, me, Action::Fill, 0, &mut places);
-            take(&mut workers, me, Action::Ask, 0, &mut places);
+            perform(&mut workers, me, Action::Fill, 0, &mut replica_set_number);
+            perform(&mut workers, me, Action::Query, 0, &mut replica_set_number);
         }
     }
 }
 
 #[test]
-fn questions_about_copies_that_are_not_there_leave_nothing() {
-    let folder = TempDir::new().unwrap();
-    let depot = Depot::open(folder.path(), config()).unwrap();
-    assert_eq!(depot.write(NOW_MS, &node(0), &[write(7, &orders(1, &[0]))]).unwrap(), [Written::Kept]);
-    let server = RecordServer::<Numbers>::new(&DataServer::new(depot, || NOW_MS));
+fn queries_for_unknown_replicas_leave_no_engines() {
+    let directory = TempDir::new().unwrap();
+    let store = ReplicaStore::open(directory.path(), config()).unwrap();
+    assert_eq!(store.write(NOW_MS, &node(0), &[write(7, &shard_config(1, &[0]))]).unwrap(), [Written::Kept]);
+    let server = RecordServer::<Numbers>::new(&DataServer::new(store, || NOW_MS));
     for number in 0..100 {
         let set = format!("set-{number}").parse().unwrap();
-        let (found, missing) = server.answer(&RecordsQuery { set, parts: vec![part().part], query: () });
+        let (found, missing) = server.answer(&RecordsQuery { set, parts: vec![shard_id().part], query: () });
         assert_eq!((found.len(), missing.len(), server.engines_open()), (0, 1, 0));
     }
-    let asked = RecordsQuery { set: part().set, parts: vec![part().part], query: () };
-    assert_eq!((server.answer(&asked).0, server.engines_open()), (vec![7], 1));
+    let request = RecordsQuery { set: shard_id().set, parts: vec![shard_id().part], query: () };
+    assert_eq!((server.answer(&request).0, server.engines_open()), (vec![7], 1));
 }
 
 #[test]
-fn what_is_kept_no_longer_is_not_counted() {
+fn expired_records_are_not_counted() {
     let mut worker = Worker::new();
-    let both = orders(1, &[0, 1]);
+    let both = shard_config(1, &[0, 1]);
     (0..4).for_each(|number| worker.insert(0, number, &both));
-    assert_eq!(worker.ask(), [0, 1, 2, 3]);
-    let keeping = Orders { keep_ms: Some(10), ..orders(2, &[0, 1]) };
-    worker.depot.learn(&part(), &keeping).unwrap();
-    let ask = |worker: &mut Worker, now_ms| {
-        let fed = feed::<Numbers>(&worker.depot, &worker.engines(), &part(), now_ms, worker.fed.take());
-        worker.fed = fed.unwrap();
-        worker.fed.as_ref().unwrap().query(&()).unwrap()
+    assert_eq!(worker.query(), [0, 1, 2, 3]);
+    let with_retention = Orders { keep_ms: Some(10), ..shard_config(2, &[0, 1]) };
+    worker.store.learn(&shard_id(), &with_retention).unwrap();
+    let query = |worker: &mut Worker, now_ms| {
+        let engine =
+            catch_up::<Numbers>(&worker.store, &worker.engines(), &shard_id(), now_ms, worker.engine.take());
+        worker.engine = engine.unwrap();
+        worker.engine.as_ref().unwrap().query(&()).unwrap()
     };
-    assert_eq!(ask(&mut worker, NOW_MS + 12), [2, 3]);
-    while worker.depot.tidy(NOW_MS + 13).unwrap() {}
-    assert_eq!(ask(&mut worker, NOW_MS + 13), [3]);
-    worker.fed = None;
+    assert_eq!(query(&mut worker, NOW_MS + 12), [2, 3]);
+    while worker.store.tidy(NOW_MS + 13).unwrap() {}
+    assert_eq!(query(&mut worker, NOW_MS + 13), [3]);
+    worker.engine = None;
     fs::remove_dir_all(worker.engines()).unwrap();
-    assert_eq!(ask(&mut worker, NOW_MS + 13), [3], "the engine should be rebuilt");
+    assert_eq!(query(&mut worker, NOW_MS + 13), [3], "the engine should be rebuilt");
 }

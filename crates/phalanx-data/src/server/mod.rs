@@ -1,8 +1,8 @@
 //! The worker side of replicated storage: serves requests for all replicas in the worker's store.
 
 mod background;
-mod committing;
 mod expiry_clock;
+mod group_commit;
 mod transfers;
 
 use std::path::PathBuf;
@@ -11,19 +11,21 @@ use std::time::Duration;
 
 use phalanx_jobs::{JobHandler, RequestContext, TaskContext};
 
-use crate::depot::{ArrivalError, BesideTasks, Depot, DepotConfig, DepotError, Found, Released};
 use crate::digest::ObjectDigest;
 use crate::maintenance::{self, Reply, Request};
 use crate::name::ObjectName;
-use crate::part::PartOf;
 use crate::probe::Probe;
+use crate::shard::PartOf;
+use crate::store::{
+    ArrivalError, Found, Released, ReplicaStore, ReplicaStoreConfig, ReplicaStoreError, TaskInputs,
+};
 use crate::wire::{
     CONTENT_BYTES_MAX, Copies, CopyAnswer, CopyError, CopyQuestion, CopyReport, CopyTask, CopyTaskEnd,
     NAMES_MAX, SUMS_MAX,
 };
 use background::Background;
-use committing::Committing;
 pub(crate) use expiry_clock::ExpiryClock;
+use group_commit::GroupCommitter;
 
 /// How long startup waits for an index larger than [`SMALL_INDEX_BYTES`] to open. After that, it opens in the
 /// background.
@@ -40,8 +42,8 @@ type Clock = Arc<dyn Fn() -> u64 + Send + Sync>;
 /// the store.
 #[derive(Clone)]
 pub struct DataServer {
-    depot: Arc<Depot>,
-    committing: Committing,
+    store: Arc<ReplicaStore>,
+    committer: GroupCommitter,
     clock: Arc<ExpiryClock>,
     _background: Option<Arc<Background>>,
 }
@@ -53,55 +55,57 @@ impl DataServer {
     /// readers use the other replicas.
     ///
     /// # Errors
-    /// [`DepotError`] if the directory is inaccessible, in use, or belongs to another cluster or a newer
+    /// [`ReplicaStoreError`] if the directory is inaccessible, in use, or belongs to another cluster or a newer
     /// version.
     pub fn open(
-        folder: impl Into<PathBuf>,
-        config: DepotConfig,
+        directory: impl Into<PathBuf>,
+        config: ReplicaStoreConfig,
         clock: impl Fn() -> u64 + Send + Sync + 'static,
-    ) -> Result<Self, DepotError> {
-        let (depot, clock): (_, Clock) = (Arc::new(Depot::lock(folder.into(), config)?), Arc::new(clock));
-        let wait = if depot.index_bytes() > SMALL_INDEX_BYTES { OPEN_WAIT } else { Duration::MAX };
-        let (background, opened) = Background::start(depot.clone(), clock.clone())
-            .map_err(|error| DepotError::Refused { path: depot.folder().into(), error })?;
+    ) -> Result<Self, ReplicaStoreError> {
+        let (store, clock): (_, Clock) =
+            (Arc::new(ReplicaStore::lock(directory.into(), config)?), Arc::new(clock));
+        let wait = if store.index_bytes() > SMALL_INDEX_BYTES { OPEN_WAIT } else { Duration::MAX };
+        let (background, opened) = Background::start(store.clone(), clock.clone())
+            .map_err(|error| ReplicaStoreError::Refused { path: store.directory().into(), error })?;
         match opened.recv_timeout(wait) {
             Ok(Err(error)) if !error.is_disk_failure() => Err(error),
-            _ => Ok(Self::with(depot, clock, Some(background))),
+            _ => Ok(Self::with(store, clock, Some(background))),
         }
     }
 
     /// Creates a server for a store that is already open.
-    pub fn new(depot: Depot, clock: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
-        let (depot, clock): (_, Clock) = (Arc::new(depot), Arc::new(clock));
-        let started = depot.has_folder().then(|| Background::start(depot.clone(), clock.clone())).transpose();
+    pub fn new(store: ReplicaStore, clock: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
+        let (store, clock): (_, Clock) = (Arc::new(store), Arc::new(clock));
+        let started =
+            store.has_directory().then(|| Background::start(store.clone(), clock.clone())).transpose();
         let started = started
             .inspect_err(|error| tracing::error!(%error, "cannot start the data store's background thread"));
-        Self::with(depot, clock, started.ok().flatten().map(|(background, _)| background))
+        Self::with(store, clock, started.ok().flatten().map(|(background, _)| background))
     }
 
-    fn with(depot: Arc<Depot>, clock: Clock, background: Option<Background>) -> Self {
-        let (committing, clock) = (Committing::new(depot.clone()), Arc::new(ExpiryClock::new(clock)));
-        Self { depot, committing, clock, _background: background.map(Arc::new) }
+    fn with(store: Arc<ReplicaStore>, clock: Clock, background: Option<Background>) -> Self {
+        let (committer, clock) = (GroupCommitter::new(store.clone()), Arc::new(ExpiryClock::new(clock)));
+        Self { store, committer, clock, _background: background.map(Arc::new) }
     }
 
     /// Returns the store and the expiry clock, which record engines share.
-    pub(crate) fn parts(&self) -> (Arc<Depot>, Arc<ExpiryClock>) {
-        (self.depot.clone(), self.clock.clone())
+    pub(crate) fn store_and_clock(&self) -> (Arc<ReplicaStore>, Arc<ExpiryClock>) {
+        (self.store.clone(), self.clock.clone())
     }
 
     /// Returns the replica store.
     #[must_use]
-    pub fn depot(&self) -> &Arc<Depot> {
-        &self.depot
+    pub fn depot(&self) -> &Arc<ReplicaStore> {
+        &self.store
     }
 }
 
-impl From<DepotError> for CopyError {
-    fn from(error: DepotError) -> Self {
+impl From<ReplicaStoreError> for CopyError {
+    fn from(error: ReplicaStoreError) -> Self {
         match error {
             // The store logs these errors once, so they are not logged for each request.
-            DepotError::ObjectDamaged { .. } => return Self::damaged(),
-            DepotError::Busy { .. } | DepotError::Vanished { .. } => {}
+            ReplicaStoreError::ObjectDamaged { .. } => return Self::damaged(),
+            ReplicaStoreError::Busy { .. } | ReplicaStoreError::Vanished { .. } => {}
             _ => tracing::warn!(%error, "the data store cannot serve a request"),
         }
         Self::Disk(error.to_string())
@@ -125,28 +129,32 @@ impl From<ArrivalError> for CopyError {
 }
 
 impl JobHandler<Copies> for DataServer {
-    async fn request(&self, cx: RequestContext, question: CopyQuestion) -> Result<CopyAnswer, CopyError> {
-        if let Some((sender_ms, request)) = maintenance::unwrap(&question) {
+    async fn request(&self, cx: RequestContext, message: CopyQuestion) -> Result<CopyAnswer, CopyError> {
+        if let Some((sender_ms, request)) = maintenance::unwrap(&message) {
             if matches!(request, Request::States { .. }) {
                 self.clock.report(sender_ms);
             }
-            let depot = self.depot.clone();
-            let reply = cx.blocking(move || maintain(&depot, request)).await;
+            let store = self.store.clone();
+            let reply = cx.blocking(move || maintain(&store, request)).await;
             let reply = reply.map_err(|error| CopyError::Disk(error.to_string()))??;
             let reply = postcard::to_stdvec(&reply).map_err(|error| CopyError::Disk(error.to_string()))?;
             return Ok(CopyAnswer::Piece(reply.into()));
         }
         let now_ms = (self.clock.own_ms(), self.clock.agreed_ms());
-        if let CopyQuestion::Write { of, orders, entries } = question {
-            return self.committing.write(&cx, now_ms, &of, &orders, entries).await.map(CopyAnswer::Written);
+        if let CopyQuestion::Write { of: shard_id, orders: shard_config, entries } = message {
+            return self
+                .committer
+                .write(&cx, now_ms, &shard_id, &shard_config, entries)
+                .await
+                .map(CopyAnswer::Written);
         }
-        let (depot, me) = (self.depot.clone(), cx.worker().clone());
+        let (store, me) = (self.store.clone(), cx.worker().clone());
         let answered = cx.blocking(move || {
-            let losses = depot.losses();
-            let answer = answer(&depot, &me, now_ms, question)?;
+            let losses = store.losses();
+            let answer = answer(&store, &me, now_ms, message)?;
             // Fail if the index was lost meanwhile: the caller may have seen this replica in sync a moment
             // ago.
-            match depot.losses() == losses {
+            match store.losses() == losses {
                 true => Ok(answer),
                 false => Err(CopyError::Disk("the index was damaged and has been rebuilt".to_owned())),
             }
@@ -155,55 +163,61 @@ impl JobHandler<Copies> for DataServer {
     }
 
     fn shelf(&self) -> Option<Arc<dyn phalanx_jobs::Shelf>> {
-        Some(Arc::new(BesideTasks(self.depot.clone())))
+        Some(Arc::new(TaskInputs(self.store.clone())))
     }
 
     async fn task(&self, cx: TaskContext<Copies>, task: CopyTask) -> Result<CopyTaskEnd, CopyError> {
         match task {
-            CopyTask::Take { id, bytes } => transfers::take(&cx, &self.depot, id, bytes).await,
-            CopyTask::Give { of, name, entry } => transfers::give(&cx, &self.depot, of, name, entry).await,
+            CopyTask::Take { id, bytes } => transfers::run_upload(&cx, &self.store, id, bytes).await,
+            CopyTask::Give { of: shard_id, name, entry } => {
+                transfers::run_download(&cx, &self.store, shard_id, name, entry).await
+            }
         }
     }
 }
 
-fn maintain(depot: &Depot, request: Request) -> Result<Reply, DepotError> {
+fn maintain(store: &ReplicaStore, request: Request) -> Result<Reply, ReplicaStoreError> {
     match request {
         Request::States { after } => {
-            let (shards, others) = depot.known_shards(after.as_ref(), NAMES_MAX)?;
-            let state = |of: PartOf| Ok((of.clone(), depot.replica_state(&of)?, depot.damaged(&of, 0)?.1));
+            let (shards, others) = store.known_shards(after.as_ref(), NAMES_MAX)?;
+            let state = |shard_id: PartOf| {
+                Ok((shard_id.clone(), store.replica_state(&shard_id)?, store.damaged(&shard_id, 0)?.1))
+            };
             Ok(Reply::States {
-                shards: shards.into_iter().map(state).collect::<Result<_, DepotError>>()?,
+                shards: shards.into_iter().map(state).collect::<Result<_, ReplicaStoreError>>()?,
                 others,
             })
         }
-        Request::Mark { set, parts, filled } => {
+        Request::Mark { set, parts: marked, filled } => {
             let shards: Vec<PartOf> =
-                parts.into_iter().map(|part| PartOf { set: set.clone(), part }).collect();
-            depot.mark(&shards, filled).map(|()| Reply::Done)
+                marked.into_iter().map(|shard| PartOf { set: set.clone(), part: shard }).collect();
+            store.mark(&shards, filled).map(|()| Reply::Done)
         }
-        Request::BeginFill { of, token } => depot.begin_fill(of, token).map(|()| Reply::Done),
-        Request::EndFill { of, token } => depot.end_fill(&of, token).map(Reply::Filled),
-        Request::Damaged { of } => Ok(Reply::Damaged(depot.damaged(&of, NAMES_MAX)?.0)),
-        Request::Verify { of, after } => depot.verify(&of, after, VERIFY_BYTES).map(Reply::Verified),
-        Request::DiscardLost => depot.discard_lost().map(|()| Reply::Done),
+        Request::BeginFill { of: shard_id, token } => store.begin_fill(shard_id, token).map(|()| Reply::Done),
+        Request::EndFill { of: shard_id, token } => store.end_fill(&shard_id, token).map(Reply::Filled),
+        Request::Damaged { of: shard_id } => Ok(Reply::Damaged(store.damaged(&shard_id, NAMES_MAX)?.0)),
+        Request::Verify { of: shard_id, after } => {
+            store.verify(&shard_id, after, VERIFY_BYTES).map(Reply::Verified)
+        }
+        Request::DiscardLost => store.discard_lost().map(|()| Reply::Done),
     }
 }
 
 /// Reads the current or the requested version of each name, stopping when one message is full.
 fn read(
-    depot: &Depot,
-    of: &PartOf,
+    store: &ReplicaStore,
+    shard_id: &PartOf,
     names: &[(ObjectName, Option<ObjectDigest>)],
     now_ms: u64,
-) -> Result<Vec<Option<Found>>, DepotError> {
+) -> Result<Vec<Option<Found>>, ReplicaStoreError> {
     let (mut found, mut left) = (Vec::new(), CONTENT_BYTES_MAX);
     for (name, digest) in names.iter().take(NAMES_MAX) {
         let one = match digest {
-            Some(digest) => match Probe::of(*digest) {
-                Some(probe) => Some(probe.answer(depot, of, now_ms)?),
-                None => depot.version(of, name, *digest)?,
+            Some(digest) => match Probe::from_digest(*digest) {
+                Some(probe) => Some(probe.answer(store, shard_id, now_ms)?),
+                None => store.version(shard_id, name, *digest)?,
             },
-            None => depot.get(of, name)?,
+            None => store.get(shard_id, name)?,
         };
         let bytes = one.iter().flat_map(|one| &one.content).map(bytes::Bytes::len).sum::<usize>();
         if bytes > left && !found.is_empty() {
@@ -217,56 +231,64 @@ fn read(
 
 /// Handles every request except writes and maintenance requests.
 fn answer(
-    depot: &Depot,
+    store: &ReplicaStore,
     me: &phalanx_base::NodeId,
     (now_ms, agreed_ms): (u64, u64),
-    question: CopyQuestion,
+    message: CopyQuestion,
 ) -> Result<CopyAnswer, CopyError> {
-    Ok(match question {
+    Ok(match message {
         CopyQuestion::Write { .. } => return Err(CopyError::Interrupted),
-        CopyQuestion::Read { of, names } => CopyAnswer::Read(read(depot, &of, &names, now_ms)?),
-        CopyQuestion::Piece { of, name, entry, from } => {
-            let mut file = depot.open_object(&of, &name, &entry)?.ok_or(CopyError::Gone)?;
-            CopyAnswer::Piece(depot.read_chunk(&mut file, from)?)
+        CopyQuestion::Read { of: shard_id, names } => {
+            CopyAnswer::Read(read(store, &shard_id, &names, now_ms)?)
         }
-        CopyQuestion::History { of, name } => CopyAnswer::History(depot.history(&of, &name)?),
-        CopyQuestion::List { of, prefix, after, count_max } => {
+        CopyQuestion::Piece { of: shard_id, name, entry, from } => {
+            let mut file = store.open_object(&shard_id, &name, &entry)?.ok_or(CopyError::Gone)?;
+            CopyAnswer::Piece(store.read_chunk(&mut file, from)?)
+        }
+        CopyQuestion::History { of: shard_id, name } => CopyAnswer::History(store.history(&shard_id, &name)?),
+        CopyQuestion::List { of: shard_id, prefix, after, count_max } => {
             let count_max = usize::try_from(count_max).unwrap_or(NAMES_MAX).min(NAMES_MAX);
-            CopyAnswer::List(depot.list(&of, &prefix, after.as_ref(), count_max)?)
+            CopyAnswer::List(store.list(&shard_id, &prefix, after.as_ref(), count_max)?)
         }
-        CopyQuestion::Sums { of, orders, minutes, step } => {
-            let known = depot.learn(&of, &orders)?;
-            CopyAnswer::Sums(depot.sums(&of, minutes.0..minutes.1, step, SUMS_MAX)?, known)
+        CopyQuestion::Sums { of: shard_id, orders: shard_config, minutes, step } => {
+            let known = store.learn(&shard_id, &shard_config)?;
+            CopyAnswer::Sums(store.sums(&shard_id, minutes.0..minutes.1, step, SUMS_MAX)?, known)
         }
-        CopyQuestion::WrittenIn { of, minutes, after } => {
-            CopyAnswer::WrittenIn(depot.written_in(&of, minutes.0..minutes.1, after.as_ref(), NAMES_MAX)?)
-        }
-        CopyQuestion::Release { of, number } => {
-            let mut released = depot.release(&of, number, me)?;
+        CopyQuestion::WrittenIn { of: shard_id, minutes, after } => CopyAnswer::WrittenIn(store.written_in(
+            &shard_id,
+            minutes.0..minutes.1,
+            after.as_ref(),
+            NAMES_MAX,
+        )?),
+        CopyQuestion::Release { of: shard_id, number } => {
+            let mut released = store.release(&shard_id, number, me)?;
             while released == Released::More {
-                released = depot.release(&of, number, me)?;
+                released = store.release(&shard_id, number, me)?;
             }
             CopyAnswer::Released(released)
         }
         CopyQuestion::Sizes { set } => {
-            let sizes = depot.sizes()?.into_iter().filter(|(of, ..)| of.set == set);
-            CopyAnswer::Sizes(sizes.map(|(of, _, size)| (of.part, size)).collect())
+            let sizes = store.sizes()?.into_iter().filter(|(shard_id, ..)| shard_id.set == set);
+            CopyAnswer::Sizes(sizes.map(|(shard_id, _, size)| (shard_id.part, size)).collect())
         }
-        CopyQuestion::Hold { of, name, since, number } => {
-            CopyAnswer::Held(depot.hold(now_ms, (&of, &name), since, number)?)
+        CopyQuestion::Hold { of: shard_id, name, since, number } => {
+            CopyAnswer::Held(store.hold(now_ms, (&shard_id, &name), since, number)?)
         }
         CopyQuestion::Report { after } => {
             // Repair coordinators request a report in every polling round, so cleanup runs here.
-            match depot.tidy_at(now_ms, agreed_ms) {
+            match store.clean_up_at(now_ms, agreed_ms) {
                 Err(error) if !error.is_full() => return Err(error.into()),
                 // A full disk must still report its replicas.
                 _ => {}
             }
-            let copies =
-                depot.sizes()?.into_iter().filter(|(of, ..)| after.as_ref().is_none_or(|after| of > after));
-            let report = |(of, orders, size)| CopyReport { of, orders, size };
-            let (bytes, bytes_max) = depot.room();
-            CopyAnswer::Report { copies: copies.take(NAMES_MAX).map(report).collect(), bytes, bytes_max }
+            let replicas = store
+                .sizes()?
+                .into_iter()
+                .filter(|(shard_id, ..)| after.as_ref().is_none_or(|after| shard_id > after));
+            let report =
+                |(shard_id, shard_config, size)| CopyReport { of: shard_id, orders: shard_config, size };
+            let (bytes, bytes_max) = store.room();
+            CopyAnswer::Report { copies: replicas.take(NAMES_MAX).map(report).collect(), bytes, bytes_max }
         }
     })
 }

@@ -6,10 +6,10 @@ use std::time::Duration;
 use phalanx_jobs::{OutgoingTransfer, Signal, TaskContext, Transfer};
 use tokio::time::timeout;
 
-use crate::depot::{Arrival, Depot, ObjectFile};
 use crate::entry::Entry;
 use crate::name::ObjectName;
-use crate::part::PartOf;
+use crate::shard::PartOf;
+use crate::store::{Arrival, ObjectFile, ReplicaStore};
 use crate::wire::{Copies, CopyCommand, CopyError, CopySoFar, CopyTaskEnd};
 
 /// How long a transfer task waits for an idle caller. Until it ends, no other caller can resume the same
@@ -17,39 +17,39 @@ use crate::wire::{Copies, CopyCommand, CopyError, CopySoFar, CopyTaskEnd};
 const IDLE_MAX: Duration = Duration::from_secs(10);
 
 /// Runs blocking work on a value, and returns the value together with the result.
-async fn with<T: Send + 'static, R: Send + 'static>(
+async fn run_blocking<T: Send + 'static, R: Send + 'static>(
     cx: &TaskContext<Copies>,
-    mut it: T,
+    mut value: T,
     work: impl FnOnce(&mut T) -> R + Send + 'static,
 ) -> Result<(T, R), CopyError> {
     let done = cx.blocking(move || {
-        let done = work(&mut it);
-        (it, done)
+        let done = work(&mut value);
+        (value, done)
     });
     done.await.map_err(|error| CopyError::Disk(error.to_string()))
 }
 
 /// The next input of a transfer task.
-enum Heard {
-    Bytes(Transfer),
-    Wanted(OutgoingTransfer),
+enum Input {
+    Upload(Transfer),
+    Fetch(OutgoingTransfer),
     Command(CopyCommand, phalanx_jobs::CommandReply<Copies>),
 }
 
 /// Waits for the caller's next command or transfer. Fails if the task is stopped or the caller is idle for
 /// [`IDLE_MAX`].
-async fn heard(cx: &TaskContext<Copies>) -> Result<Heard, CopyError> {
+async fn next_input(cx: &TaskContext<Copies>) -> Result<Input, CopyError> {
     let next = async {
         loop {
             tokio::select! {
                 biased;
                 signal = cx.recv() => match signal {
-                    Some(Signal::Command(command, reply)) => return Some(Heard::Command(command, reply)),
+                    Some(Signal::Command(command, reply)) => return Some(Input::Command(command, reply)),
                     Some(Signal::Status(_)) => {}
                     Some(Signal::Stop { .. }) | None => return None,
                 },
-                transfer = cx.transfer() => return transfer.map(Heard::Bytes),
-                wanted = cx.outgoing() => return wanted.map(Heard::Wanted),
+                transfer = cx.transfer() => return transfer.map(Input::Upload),
+                outgoing = cx.outgoing() => return outgoing.map(Input::Fetch),
             }
         }
     };
@@ -57,34 +57,34 @@ async fn heard(cx: &TaskContext<Copies>) -> Result<Heard, CopyError> {
 }
 
 /// Runs an upload task: receives the bytes of an object, resuming an interrupted upload.
-pub(super) async fn take(
+pub(super) async fn run_upload(
     cx: &TaskContext<Copies>,
-    depot: &Arc<Depot>,
+    store: &Arc<ReplicaStore>,
     id: u128,
     bytes: u64,
 ) -> Result<CopyTaskEnd, CopyError> {
-    let depot = depot.clone();
-    let opened = cx.blocking(move || depot.arrive(id, bytes)).await;
-    let mut arrival = opened.map_err(|error| CopyError::Disk(error.to_string()))??;
+    let store = store.clone();
+    let opened = cx.blocking(move || store.arrive(id, bytes)).await;
+    let mut upload = opened.map_err(|error| CopyError::Disk(error.to_string()))??;
     loop {
-        match heard(cx).await? {
-            Heard::Command(command, reply) => {
+        match next_input(cx).await? {
+            Input::Command(command, reply) => {
                 if command == CopyCommand::Restart {
                     let restarted;
-                    (arrival, restarted) = with(cx, arrival, Arrival::restart).await?;
+                    (upload, restarted) = run_blocking(cx, upload, Arrival::restart).await?;
                     restarted?;
                 }
-                let (bytes, digest) = arrival.so_far();
+                let (bytes, digest) = upload.so_far();
                 reply.send(Ok(CopySoFar { bytes, digest })).await;
             }
-            Heard::Bytes(transfer) => {
-                arrival = receive(cx, arrival, transfer).await?;
-                let finished = cx.blocking(move || arrival.finish()).await;
+            Input::Upload(transfer) => {
+                upload = receive(cx, upload, transfer).await?;
+                let finished = cx.blocking(move || upload.finish()).await;
                 let finished = finished.map_err(|error| CopyError::Disk(error.to_string()))??;
                 return finished.map(CopyTaskEnd::Taken).ok_or(CopyError::Interrupted);
             }
-            Heard::Wanted(wanted) => {
-                wanted.fail("this task receives an upload and cannot be fetched from").await
+            Input::Fetch(outgoing) => {
+                outgoing.fail("this task receives an upload and cannot be fetched from").await
             }
         }
     }
@@ -92,7 +92,7 @@ pub(super) async fn take(
 
 async fn receive(
     cx: &TaskContext<Copies>,
-    mut arrival: Arrival,
+    mut upload: Arrival,
     mut transfer: Transfer,
 ) -> Result<Arrival, CopyError> {
     while let Some(chunk) = transfer.next().await {
@@ -100,46 +100,46 @@ async fn receive(
             tracing::debug!(%error, "an upload was interrupted");
             CopyError::Interrupted
         })?;
-        let taken;
-        (arrival, taken) = with(cx, arrival, move |arrival| arrival.take(&chunk)).await?;
-        taken?;
+        let appended;
+        (upload, appended) = run_blocking(cx, upload, move |upload| upload.take(&chunk)).await?;
+        appended?;
     }
-    Ok(arrival)
+    Ok(upload)
 }
 
 /// Runs a download task: sends the bytes of an object each time that the caller fetches them.
-pub(super) async fn give(
+pub(super) async fn run_download(
     cx: &TaskContext<Copies>,
-    depot: &Arc<Depot>,
-    of: PartOf,
+    store: &Arc<ReplicaStore>,
+    shard_id: PartOf,
     name: ObjectName,
     entry: Entry,
 ) -> Result<CopyTaskEnd, CopyError> {
     let open = || {
-        let (store, of, name) = (depot.clone(), of.clone(), name.clone());
+        let (task_store, shard_id, name) = (store.clone(), shard_id.clone(), name.clone());
         async move {
-            let opened = cx.blocking(move || store.open_object(&of, &name, &entry)).await;
+            let opened = cx.blocking(move || task_store.open_object(&shard_id, &name, &entry)).await;
             opened.map_err(|error| CopyError::Disk(error.to_string()))??.ok_or(CopyError::Gone)
         }
     };
     // Each fetch closes the file. An idle task would otherwise keep the space of a removed object.
     let mut opened = Some(open().await?);
     loop {
-        match heard(cx).await? {
-            Heard::Wanted(wanted) => {
+        match next_input(cx).await? {
+            Input::Fetch(outgoing) => {
                 let file = match opened.take() {
                     Some(file) => file,
                     None => open().await?,
                 };
-                send(cx, depot, file, wanted).await?;
+                send(cx, store, file, outgoing).await?;
             }
-            Heard::Command(command, reply) => {
+            Input::Command(command, reply) => {
                 reply.send(Ok(CopySoFar { bytes: 0, digest: crate::ObjectDigest::of(&[]) })).await;
                 if command == CopyCommand::Done {
                     return Ok(CopyTaskEnd::Given);
                 }
             }
-            Heard::Bytes(transfer) => drop(transfer),
+            Input::Upload(transfer) => drop(transfer),
         }
     }
 }
@@ -147,30 +147,30 @@ pub(super) async fn give(
 /// Serves one fetch. The fetch's note is the offset at which to start.
 async fn send(
     cx: &TaskContext<Copies>,
-    store: &Arc<Depot>,
+    store: &Arc<ReplicaStore>,
     mut file: ObjectFile,
-    mut wanted: OutgoingTransfer,
+    mut outgoing: OutgoingTransfer,
 ) -> Result<(), CopyError> {
-    let mut from: u64 = postcard::from_bytes(wanted.note()).unwrap_or_default();
+    let mut from: u64 = postcard::from_bytes(outgoing.note()).unwrap_or_default();
     loop {
-        let depot = store.clone();
-        let piece;
-        (file, piece) = with(cx, file, move |file| depot.read_chunk(file, from)).await?;
-        match piece {
-            Ok(piece) if piece.is_empty() => {
+        let task_store = store.clone();
+        let chunk;
+        (file, chunk) = run_blocking(cx, file, move |file| task_store.read_chunk(file, from)).await?;
+        match chunk {
+            Ok(chunk) if chunk.is_empty() => {
                 drop(file);
                 // A reader that did not receive everything fetches again.
-                let _ = wanted.finish().await;
+                let _ = outgoing.finish().await;
                 return Ok(());
             }
-            Ok(piece) => {
-                from += piece.len() as u64;
-                if wanted.send(piece).await.is_err() {
+            Ok(chunk) => {
+                from += chunk.len() as u64;
+                if outgoing.send(chunk).await.is_err() {
                     return Ok(());
                 }
             }
             Err(error) => {
-                wanted.fail(&error.to_string()).await;
+                outgoing.fail(&error.to_string()).await;
                 return Err(error.into());
             }
         }

@@ -9,8 +9,8 @@ use std::path::PathBuf;
 
 use phalanx_base::{DnsName, Host};
 
-use super::failing::Failing;
-use super::place::{Place, Route};
+use super::host_spec::{HostSpec, LookupMode};
+use super::partial_failure::PartialFailureLog;
 use super::search::search;
 use crate::{Candidates, Discover, DiscoverContext, DiscoverError, Refresh, StrategyAddress, StrategyError};
 
@@ -51,7 +51,7 @@ pub struct KubernetesDnsPeers {
     domain: DnsName,
     port_name: String,
     refresh: Refresh,
-    failing: Failing,
+    failure_log: PartialFailureLog,
 }
 
 impl KubernetesDnsPeers {
@@ -67,7 +67,7 @@ impl KubernetesDnsPeers {
             domain: DOMAIN.parse().expect("the default domain is a valid DNS name"),
             port_name: PORT_NAME.to_owned(),
             refresh: Refresh::default(),
-            failing: Failing::default(),
+            failure_log: PartialFailureLog::default(),
         }
     }
 
@@ -138,9 +138,9 @@ impl KubernetesDnsPeers {
 
 impl Discover for KubernetesDnsPeers {
     async fn find(&self, context: &DiscoverContext) -> Result<Candidates, DiscoverError> {
-        let route = Route::NamedPort(format!("_{}._udp", self.port_name));
-        let place = Place { host: self.name()?.into(), port: self.port, transport: None, route };
-        search(&[place], &self.failing, context).await
+        let mode = LookupMode::NamedPort(format!("_{}._udp", self.port_name));
+        let spec = HostSpec { host: self.name()?.into(), port: self.port, transport: None, mode };
+        search(&[spec], &self.failure_log, context).await
     }
 
     fn refresh(&self) -> Refresh {
@@ -151,11 +151,11 @@ impl Discover for KubernetesDnsPeers {
 /// Builds a Kubernetes DNS strategy from a strategy address.
 pub(super) fn from_address(address: &mut StrategyAddress) -> Result<KubernetesDnsPeers, StrategyError> {
     let [(host, port)] = address.hosts() else {
-        return Err(address.wrong("expected exactly one service: phalanx://SERVICE"));
+        return Err(address.invalid("expected exactly one service: phalanx://SERVICE"));
     };
     let (host, port) = (host.clone(), *port);
     let Host::Name(service) = host else {
-        return Err(address.wrong("an IP address is not a service name: use SERVICE or SERVICE.NAMESPACE"));
+        return Err(address.invalid("an IP address is not a service name: use SERVICE or SERVICE.NAMESPACE"));
     };
     let has_namespace = service.as_str().trim_end_matches('.').contains('.');
     let mut peers = KubernetesDnsPeers::new(service);
@@ -169,7 +169,7 @@ pub(super) fn from_address(address: &mut StrategyAddress) -> Result<KubernetesDn
     }
     peers.namespace = take_label(address, "namespace")?;
     if has_namespace && peers.namespace.is_some() {
-        return Err(address.wrong("the service name already includes a namespace: remove namespace="));
+        return Err(address.invalid("the service name already includes a namespace: remove namespace="));
     }
     Ok(peers)
 }
@@ -179,7 +179,7 @@ fn take_label(address: &mut StrategyAddress, name: &str) -> Result<Option<DnsNam
     let label: Option<DnsName> = address.take_parsed(name)?;
     match &label {
         Some(label) if label.as_str().contains(['.', '_']) => {
-            Err(address.wrong(format!("{name}={label}: the value must not contain dots or underscores")))
+            Err(address.invalid(format!("{name}={label}: the value must not contain dots or underscores")))
         }
         _ => Ok(label),
     }
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_made_whole() {
+    fn service_names_are_fully_qualified() {
         let name = |peers: KubernetesDnsPeers| peers.name().unwrap().to_string();
         assert_eq!(name(peers("control.media")), "control.media.svc.cluster.local.");
         assert_eq!(name(peers("control.media.svc.k8s.local.")), "control.media.svc.k8s.local.");
@@ -204,17 +204,17 @@ mod tests {
     }
 
     #[test]
-    fn the_namespace_is_read_from_where_kubernetes_puts_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let namespace_file = folder.path().join("namespace");
+    fn namespace_is_read_from_service_account_file() {
+        let directory = tempfile::tempdir().unwrap();
+        let namespace_file = directory.path().join("namespace");
         let read =
             || KubernetesDnsPeers { namespace_file: namespace_file.clone(), ..peers("control") }.name();
         assert!(read().unwrap_err().to_string().contains("SERVICE.NAMESPACE"));
         std::fs::write(&namespace_file, "media\n").unwrap();
         assert_eq!(read().unwrap().as_str(), "control.media.svc.cluster.local.");
-        for wrong in ["", "a.b", "a*b", &"a".repeat(1_000)] {
-            std::fs::write(&namespace_file, wrong).unwrap();
-            assert!(read().is_err(), "{wrong}");
+        for invalid in ["", "a.b", "a*b", &"a".repeat(1_000)] {
+            std::fs::write(&namespace_file, invalid).unwrap();
+            assert!(read().is_err(), "{invalid}");
         }
     }
 }

@@ -4,13 +4,13 @@
 //! A failed query is different from a negative answer, but the search continues with the next query after
 //! either. Failures are returned only if no candidate is found.
 
-mod failing;
+mod host_spec;
 mod kubernetes;
-mod lottery;
 mod naptr;
+mod partial_failure;
 mod peers;
-mod place;
-mod questions;
+mod queries;
+mod random;
 mod search;
 mod srv;
 
@@ -18,17 +18,17 @@ use phalanx_base::{Host, TransportKind};
 
 use crate::{DynDiscover, StrategyAddress, StrategyError, StrategyKind};
 
+use host_spec::{HostSpec, LookupMode};
 pub use kubernetes::KubernetesDnsPeers;
 pub use peers::DnsPeers;
-use place::{Place, Route};
 
 /// Builds a DNS strategy from a strategy address.
 pub(crate) fn from_address(address: &mut StrategyAddress) -> Result<DynDiscover, StrategyError> {
     if address.hosts().is_empty() {
-        return Err(address.wrong("missing name: use an address such as phalanx://control.example.org"));
+        return Err(address.invalid("missing name: use an address such as phalanx://control.example.org"));
     }
     if address.path().is_some_and(|path| path != "/") {
-        return Err(address.wrong("DNS discovery takes no path: remove it"));
+        return Err(address.invalid("DNS discovery takes no path: remove it"));
     }
     if address.kind() == StrategyKind::KubernetesDns {
         return kubernetes::from_address(address).map(DynDiscover::new);
@@ -38,43 +38,43 @@ pub(crate) fn from_address(address: &mut StrategyAddress) -> Result<DynDiscover,
         StrategyKind::Auto | StrategyKind::Dns => take_transport(address)?,
         _ => None,
     };
-    let places = address.hosts().iter().map(|(host, port)| place(address, host, *port, transport));
-    Ok(DynDiscover::new(DnsPeers::at(places.collect::<Result<Vec<_>, _>>()?).refresh(refresh)))
+    let specs = address.hosts().iter().map(|(host, port)| host_spec(address, host, *port, transport));
+    Ok(DynDiscover::new(DnsPeers::from_specs(specs.collect::<Result<Vec<_>, _>>()?).refresh(refresh)))
 }
 
 fn take_transport(address: &mut StrategyAddress) -> Result<Option<TransportKind>, StrategyError> {
-    let Some(word) = address.take("transport") else { return Ok(None) };
-    let known = TransportKind::ALL.into_iter().find(|kind| kind.as_str() == word);
-    let words = TransportKind::ALL.map(TransportKind::as_str).join(", ");
+    let Some(name) = address.take("transport") else { return Ok(None) };
+    let known = TransportKind::ALL.into_iter().find(|kind| kind.as_str() == name);
+    let expected = TransportKind::ALL.map(TransportKind::as_str).join(", ");
     known
         .map(Some)
-        .ok_or_else(|| address.wrong(format!("unknown transport {word:?}; expected one of {words}")))
+        .ok_or_else(|| address.invalid(format!("unknown transport {name:?}; expected one of {expected}")))
 }
 
 /// Decides how to look up one host of a strategy address.
-fn place(
+fn host_spec(
     address: &StrategyAddress,
     host: &Host,
     port: Option<u16>,
     transport: Option<TransportKind>,
-) -> Result<Place, StrategyError> {
-    let route = match address.kind() {
-        StrategyKind::Srv => Route::Services,
-        StrategyKind::Naptr => Route::Chain,
-        StrategyKind::Auto if port.is_none() && transport.is_none() => Route::Guess,
-        _ => Route::Addresses,
+) -> Result<HostSpec, StrategyError> {
+    let mode = match address.kind() {
+        StrategyKind::Srv => LookupMode::Services,
+        StrategyKind::Naptr => LookupMode::Chain,
+        StrategyKind::Auto if port.is_none() && transport.is_none() => LookupMode::Auto,
+        _ => LookupMode::Addresses,
     };
-    if matches!(route, Route::Services | Route::Chain) {
+    if matches!(mode, LookupMode::Services | LookupMode::Chain) {
         if port.is_some() {
             return Err(
-                address.wrong("SRV and NAPTR discovery take the port from DNS records: leave the port out")
+                address.invalid("SRV and NAPTR discovery take the port from DNS records: leave the port out")
             );
         }
         if host.ip().is_some() {
-            return Err(address.wrong("an IP address has no SRV or NAPTR records: use a DNS name"));
+            return Err(address.invalid("an IP address has no SRV or NAPTR records: use a DNS name"));
         }
     }
-    Ok(Place { host: host.clone(), port, transport, route })
+    Ok(HostSpec { host: host.clone(), port, transport, mode })
 }
 
 #[cfg(test)]
@@ -82,7 +82,7 @@ mod tests {
     use crate::{Discover, StrategyAddress};
 
     #[test]
-    fn addresses_make_strategies_or_say_what_is_wrong() {
+    fn dns_addresses_are_validated() {
         for text in [
             "phalanx://example.org",
             "phalanx://example.org/",
@@ -93,10 +93,10 @@ mod tests {
             "phalanx://control.media;discover=kubernetes-dns;domain=k8s.local;port-name=mesh;refresh=2s",
             "phalanx://control:7001;discover=kubernetes-dns;namespace=media",
         ] {
-            let made = text.parse::<StrategyAddress>().unwrap().strategy();
-            made.unwrap_or_else(|error| panic!("{error}"));
+            let strategy = text.parse::<StrategyAddress>().unwrap().strategy();
+            strategy.unwrap_or_else(|error| panic!("{error}"));
         }
-        for (text, part) in [
+        for (text, expected) in [
             ("phalanx://;discover=dns", "missing name"),
             ("phalanx://a/b", "no path"),
             ("phalanx://a;transport=udp", "quic, tls, wss"),
@@ -112,7 +112,7 @@ mod tests {
             ("phalanx://a.b;discover=kubernetes-dns;namespace=c", "namespace"),
         ] {
             let error = text.parse::<StrategyAddress>().unwrap().strategy().unwrap_err().to_string();
-            assert!(error.contains(part), "{text}: {error}");
+            assert!(error.contains(expected), "{text}: {error}");
         }
     }
 

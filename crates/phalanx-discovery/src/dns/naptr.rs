@@ -40,12 +40,12 @@ pub(super) fn rules(records: &[NaptrRecord]) -> Vec<Rule> {
 }
 
 fn transport(service: &str) -> Option<TransportKind> {
-    let ways = [
+    let services = [
         ("phx+d2q", TransportKind::Quic),
         ("phx+d2t", TransportKind::Tls),
         ("phx+d2w", TransportKind::WebSocket),
     ];
-    ways.into_iter().find(|(name, _)| name.eq_ignore_ascii_case(service)).map(|(_, transport)| transport)
+    services.into_iter().find(|(name, _)| name.eq_ignore_ascii_case(service)).map(|(_, transport)| transport)
 }
 
 fn rule(record: &NaptrRecord, transport: TransportKind) -> Option<Rule> {
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_come_by_order_then_preference() {
+    fn rules_are_sorted_by_order_then_preference() {
         let records = [
             record(20, 1, "s", "phx+d2q", "", "last.test."),
             record(10, 50, "S", "PHX+D2T", "", "_odd.Third.test."),
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_for_others_is_left_out() {
+    fn unsupported_records_are_skipped() {
         for other in [
             record(1, 1, "s", "SIP+D2U", "", "a.test."),
             record(1, 1, "s", "phx+d2q:x", "", "a.test."),
@@ -123,7 +123,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_records_give_few_rules(
+        fn number_of_rules_is_capped(
             records in proptest::collection::vec(
                 (any::<u16>(), any::<u16>(), "[sSaAuU\\PC]{0,2}", "phx\\+d2[qtwx]|\\PC{0,8}", "[a-z.]{0,8}"),
                 0..20,

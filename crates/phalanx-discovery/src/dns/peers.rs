@@ -3,8 +3,8 @@
 use phalanx_base::{Address, DnsName};
 use tracing::warn;
 
-use super::failing::Failing;
-use super::place::{Place, Route};
+use super::host_spec::{HostSpec, LookupMode};
+use super::partial_failure::PartialFailureLog;
 use super::search::search;
 use crate::{Candidates, Discover, DiscoverContext, DiscoverError, Refresh};
 
@@ -31,9 +31,9 @@ use crate::{Candidates, Discover, DiscoverContext, DiscoverError, Refresh};
 /// ```
 #[derive(Debug)]
 pub struct DnsPeers {
-    places: Vec<Place>,
+    specs: Vec<HostSpec>,
     refresh: Refresh,
-    failing: Failing,
+    failure_log: PartialFailureLog,
 }
 
 impl DnsPeers {
@@ -45,7 +45,7 @@ impl DnsPeers {
     /// default) and transport of their address. IP addresses are used unchanged.
     #[must_use]
     pub fn addresses(addresses: impl IntoIterator<Item = Address>) -> Self {
-        Self::at(addresses.into_iter().map(|address| Place::new(&address, Route::Addresses)))
+        Self::from_specs(addresses.into_iter().map(|address| HostSpec::new(&address, LookupMode::Addresses)))
     }
 
     /// Creates a strategy that queries the SRV records of `_phx._udp.NAME` (QUIC) and `_phx._tcp.NAME` (TLS
@@ -53,7 +53,7 @@ impl DnsPeers {
     /// targets are sorted by priority, and by weighted random selection within a priority (RFC 2782).
     #[must_use]
     pub fn services(names: impl IntoIterator<Item = DnsName>) -> Self {
-        Self::at(names.into_iter().map(|name| named(name, Route::Services)))
+        Self::from_specs(names.into_iter().map(|name| spec_for_name(name, LookupMode::Services)))
     }
 
     /// Creates a strategy that queries the NAPTR records of each name (RFC 3403, used as in RFC 3263). It
@@ -65,7 +65,7 @@ impl DnsPeers {
     /// A and AAAA records with port 7000 and any transport.
     #[must_use]
     pub fn chain(names: impl IntoIterator<Item = DnsName>) -> Self {
-        Self::at(names.into_iter().map(|name| named(name, Route::Chain)))
+        Self::from_specs(names.into_iter().map(|name| spec_for_name(name, LookupMode::Chain)))
     }
 
     /// Creates a strategy that chooses the lookup for each address. An IP address is used unchanged. A name
@@ -73,9 +73,9 @@ impl DnsPeers {
     /// Any other name is looked up as by [`chain`](Self::chain).
     #[must_use]
     pub fn auto(addresses: impl IntoIterator<Item = Address>) -> Self {
-        Self::at(addresses.into_iter().map(|address| {
+        Self::from_specs(addresses.into_iter().map(|address| {
             let bare = address.explicit_port().is_none() && address.transport().is_none();
-            Place::new(&address, if bare { Route::Guess } else { Route::Addresses })
+            HostSpec::new(&address, if bare { LookupMode::Auto } else { LookupMode::Addresses })
         }))
     }
 
@@ -85,23 +85,23 @@ impl DnsPeers {
         Self { refresh, ..self }
     }
 
-    pub(super) fn at(places: impl IntoIterator<Item = Place>) -> Self {
-        let mut places = places.into_iter();
-        let taken = places.by_ref().take(Self::NAMES_MAX).collect();
-        if places.next().is_some() {
+    pub(super) fn from_specs(specs: impl IntoIterator<Item = HostSpec>) -> Self {
+        let mut specs = specs.into_iter();
+        let taken = specs.by_ref().take(Self::NAMES_MAX).collect();
+        if specs.next().is_some() {
             warn!(names_max = Self::NAMES_MAX, "too many DNS names; ignoring those beyond the limit");
         }
-        Self { places: taken, refresh: Refresh::default(), failing: Failing::default() }
+        Self { specs: taken, refresh: Refresh::default(), failure_log: PartialFailureLog::default() }
     }
 }
 
-fn named(name: DnsName, route: Route) -> Place {
-    Place { host: name.into(), port: None, transport: None, route }
+fn spec_for_name(name: DnsName, mode: LookupMode) -> HostSpec {
+    HostSpec { host: name.into(), port: None, transport: None, mode }
 }
 
 impl Discover for DnsPeers {
     async fn find(&self, context: &DiscoverContext) -> Result<Candidates, DiscoverError> {
-        search(&self.places, &self.failing, context).await
+        search(&self.specs, &self.failure_log, context).await
     }
 
     fn refresh(&self) -> Refresh {

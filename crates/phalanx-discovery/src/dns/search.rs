@@ -9,10 +9,10 @@ use futures_util::stream::iter;
 use phalanx_base::{Address, DnsName, Host, TransportKind};
 use tokio::time::Instant;
 
-use super::failing::Failing;
+use super::host_spec::{HostSpec, LookupMode};
 use super::naptr::{Rule, rules};
-use super::place::{Place, Route};
-use super::questions::{Failures, Questions};
+use super::partial_failure::PartialFailureLog;
+use super::queries::{Failures, Queries};
 use super::srv::{ordered, target};
 use crate::{Attempt, Candidate, Candidates, DiscoverContext, DiscoverError, RecordName, ResolveError};
 
@@ -21,7 +21,7 @@ const SEARCH_TIME_MAX: Duration = Duration::from_secs(12);
 
 /// The maximum number of hosts to search concurrently, so that a dead one does not use up the others' time.
 /// Each search resolves several names at once.
-const PLACES_AT_ONCE: usize = 8;
+const CONCURRENT_HOSTS_MAX: usize = 8;
 
 /// The maximum number of SRV and NAPTR targets to resolve per host, equal to the number of control nodes in
 /// the largest cluster.
@@ -32,7 +32,7 @@ const SERVICES: [(TransportKind, &str); 2] =
     [(TransportKind::Quic, "_phx._udp"), (TransportKind::Tls, "_phx._tcp")];
 
 /// The result of the DNS search for one configured host.
-struct Answer {
+struct SearchResult {
     candidates: Vec<Candidate>,
     /// Whether the host's records declare that the service is unavailable (SRV target `.`).
     denied: bool,
@@ -49,13 +49,13 @@ struct Target {
 
 /// Searches DNS for all hosts. Candidates and journal entries follow the order of the hosts.
 pub(super) async fn search(
-    places: &[Place],
-    failing: &Failing,
+    specs: &[HostSpec],
+    failure_log: &PartialFailureLog,
     context: &DiscoverContext,
 ) -> Result<Candidates, DiscoverError> {
     let deadline = Instant::now() + SEARCH_TIME_MAX;
-    let searches: Vec<_> = places.iter().map(|place| search_place(place, context, deadline)).collect();
-    let mut answers = iter(searches).buffered(PLACES_AT_ONCE);
+    let searches: Vec<_> = specs.iter().map(|spec| search_host(spec, context, deadline)).collect();
+    let mut answers = iter(searches).buffered(CONCURRENT_HOSTS_MAX);
     let (mut found, mut denied, mut failures) = (Candidates::default(), false, Failures::default());
     while let Some(answer) = answers.next().await {
         found.extend(answer.candidates);
@@ -66,61 +66,66 @@ pub(super) async fn search(
         }
     }
     if !found.is_empty() {
-        failing.log(failures.failed());
+        failure_log.log(failures.failed());
     }
     let decided = !found.is_empty() || (denied && failures.failed().is_none());
-    match failures.most() {
+    match failures.summary() {
         Some((first, failed)) if !decided => Err(DiscoverError::Unresolved { first, failed }),
         _ => Ok(found),
     }
 }
 
-async fn search_place(place: &Place, context: &DiscoverContext, deadline: Instant) -> Answer {
-    let mut search = Search { questions: Questions::new(context, deadline), denied: false };
-    let candidates = match &place.host {
-        Host::Ip(ip) => vec![candidate(place.address(), *ip)],
-        Host::Name(name) => search.name(place, name).await,
+async fn search_host(spec: &HostSpec, context: &DiscoverContext, deadline: Instant) -> SearchResult {
+    let mut search = Search { queries: Queries::new(context, deadline), denied: false };
+    let candidates = match &spec.host {
+        Host::Ip(ip) => vec![candidate(spec.address(), *ip)],
+        Host::Name(name) => search.name(spec, name).await,
     };
     let denied = search.denied && candidates.is_empty();
-    let (attempts, failures) = search.questions.end();
-    Answer { candidates, denied, attempts, failures }
+    let (attempts, failures) = search.queries.finish();
+    SearchResult { candidates, denied, attempts, failures }
 }
 
 /// The state of the DNS search for one configured host.
 struct Search<'a> {
-    questions: Questions<'a>,
+    queries: Queries<'a>,
     /// Whether an SRV record declared that the service is unavailable (target `.`).
     denied: bool,
 }
 
 impl Search<'_> {
-    async fn name(&mut self, place: &Place, name: &DnsName) -> Vec<Candidate> {
-        match &place.route {
-            Route::Addresses => self.addresses(place, name).await,
-            Route::Services => self.services(name, &SERVICES).await,
-            Route::Guess if self.questions.resolver().is_local(name) => self.addresses(place, name).await,
-            Route::Guess | Route::Chain => {
+    async fn name(&mut self, spec: &HostSpec, name: &DnsName) -> Vec<Candidate> {
+        match &spec.mode {
+            LookupMode::Addresses => self.addresses(spec, name).await,
+            LookupMode::Services => self.services(name, &SERVICES).await,
+            LookupMode::Auto if self.queries.resolver().is_local(name) => self.addresses(spec, name).await,
+            LookupMode::Auto | LookupMode::Chain => {
                 let mut found = self.chain(name).await;
                 if found.is_empty() && !self.denied {
                     found = self.services(name, &SERVICES).await;
                 }
-                self.or_addresses(found, place, name).await
+                self.or_addresses(found, spec, name).await
             }
-            Route::NamedPort(port_name) => {
+            LookupMode::NamedPort(port_name) => {
                 let found = self.services(name, &[(TransportKind::Quic, port_name)]).await;
-                self.or_addresses(found, place, name).await
+                self.or_addresses(found, spec, name).await
             }
         }
     }
 
-    async fn or_addresses(&mut self, found: Vec<Candidate>, place: &Place, name: &DnsName) -> Vec<Candidate> {
-        if found.is_empty() && !self.denied { self.addresses(place, name).await } else { found }
+    async fn or_addresses(
+        &mut self,
+        found: Vec<Candidate>,
+        spec: &HostSpec,
+        name: &DnsName,
+    ) -> Vec<Candidate> {
+        if found.is_empty() && !self.denied { self.addresses(spec, name).await } else { found }
     }
 
     /// Returns candidates for the A and AAAA records of `name` itself.
-    async fn addresses(&mut self, place: &Place, name: &DnsName) -> Vec<Candidate> {
-        let ips = self.questions.addresses(std::slice::from_ref(name)).await;
-        ips.into_iter().flatten().map(|ip| candidate(place.address(), ip)).collect()
+    async fn addresses(&mut self, spec: &HostSpec, name: &DnsName) -> Vec<Candidate> {
+        let ips = self.queries.addresses(std::slice::from_ref(name)).await;
+        ips.into_iter().flatten().map(|ip| candidate(spec.address(), ip)).collect()
     }
 
     /// Queries the SRV records of `services` under `name`, and resolves their targets.
@@ -130,8 +135,7 @@ impl Search<'_> {
             match RecordName::below(prefix, name) {
                 Ok(owner) => rules.push(Rule::Srv(*transport, owner)),
                 Err(error) => {
-                    self.questions
-                        .fail(ResolveError::Failed { name: name.clone(), reason: error.to_string() });
+                    self.queries.fail(ResolveError::Failed { name: name.clone(), reason: error.to_string() });
                 }
             }
         }
@@ -140,7 +144,7 @@ impl Search<'_> {
 
     /// Queries the NAPTR records of `name`, and follows them to candidates.
     async fn chain(&mut self, name: &DnsName) -> Vec<Candidate> {
-        let records = self.questions.naptr(&name.clone().into()).await;
+        let records = self.queries.naptr(&name.clone().into()).await;
         self.follow(rules(&records)).await
     }
 
@@ -149,7 +153,7 @@ impl Search<'_> {
             .iter()
             .filter_map(|rule| if let Rule::Srv(_, owner) = rule { Some(owner.clone()) } else { None })
             .collect();
-        let mut answers = self.questions.srv(&owners).await.into_iter();
+        let mut answers = self.queries.srv(&owners).await.into_iter();
         let mut targets = Vec::new();
         for rule in rules {
             match rule {
@@ -159,7 +163,7 @@ impl Search<'_> {
                 Rule::Srv(transport, _) => {
                     let records = answers.next().unwrap_or_default();
                     self.denied |= records.iter().any(crate::SrvRecord::is_denial);
-                    let records = ordered(records, self.questions.context().entropy.as_ref());
+                    let records = ordered(records, self.queries.context().entropy.as_ref());
                     let dialled = records.iter().filter_map(|record| {
                         Some(Target { transport, name: target(record)?, port: record.port })
                     });
@@ -178,7 +182,7 @@ impl Search<'_> {
                 names.push(target.name.clone());
             }
         }
-        let answers = self.questions.addresses(&names).await;
+        let answers = self.queries.addresses(&names).await;
         let ips: BTreeMap<&DnsName, Vec<IpAddr>> = names.iter().zip(answers).collect();
         let mut candidates = Vec::new();
         for target in &targets {

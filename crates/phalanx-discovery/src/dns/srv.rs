@@ -2,7 +2,7 @@
 
 use phalanx_base::{DnsName, Entropy};
 
-use super::lottery::{below, shuffle};
+use super::random::{below, shuffle};
 use crate::SrvRecord;
 
 /// Sorts SRV records into dialing order (RFC 2782): lowest priority first, and by weighted random selection
@@ -44,7 +44,7 @@ mod tests {
 
     use proptest::prelude::*;
 
-    use super::super::lottery::tests::Seeded;
+    use super::super::random::tests::Seeded;
     use super::*;
 
     fn record(priority: u16, weight: u16, port: u16) -> SrvRecord {
@@ -52,7 +52,7 @@ mod tests {
     }
 
     /// Counts how often each record is ordered first, for records of equal priority with these weights.
-    fn firsts(weights: &[u16], runs: usize) -> BTreeMap<u16, usize> {
+    fn first_pick_counts(weights: &[u16], runs: usize) -> BTreeMap<u16, usize> {
         let entropy = Seeded(AtomicU64::new(1));
         let mut counts = BTreeMap::new();
         for _ in 0..runs {
@@ -63,18 +63,18 @@ mod tests {
     }
 
     #[test]
-    fn records_come_first_by_their_weight() {
-        let counts = firsts(&[60, 20, 20], 10_000);
+    fn first_pick_is_proportional_to_weight() {
+        let counts = first_pick_counts(&[60, 20, 20], 10_000);
         assert!((5_700..6_300).contains(&counts[&1]), "{counts:?}");
         assert!((1_700..2_300).contains(&counts[&2]) && (1_700..2_300).contains(&counts[&3]), "{counts:?}");
     }
 
     #[test]
-    fn weight_0_has_a_small_chance_beside_others_and_an_equal_one_among_its_like() {
-        let counts = firsts(&[0, 9, 0], 10_000);
+    fn weight_0_is_rarely_first_unless_all_weights_are_0() {
+        let counts = first_pick_counts(&[0, 9, 0], 10_000);
         // Of the random numbers 0 to 9, only 0 picks a record of weight 0.
         assert!((8_700..9_300).contains(&counts[&2]), "{counts:?}");
-        let counts = firsts(&[0, 0, 0, 0], 10_000);
+        let counts = first_pick_counts(&[0, 0, 0, 0], 10_000);
         assert!(
             counts.len() == 4 && counts.values().all(|count| (2_200..2_800).contains(count)),
             "{counts:?}"
@@ -82,18 +82,19 @@ mod tests {
     }
 
     #[test]
-    fn a_target_must_be_dialled_at() {
+    fn target_must_be_dialable() {
         let with = |port, to: &str| target(&SrvRecord { target: to.to_owned(), ..record(1, 1, port) });
         assert_eq!(with(7000, "Node-1.example.org.").unwrap().as_str(), "node-1.example.org.");
-        for (port, wrong) in [(0, "a."), (1, "."), (1, "10.0.0.1."), (1, "a\\032b."), (1, "*.a."), (1, "-a.")]
+        for (port, invalid) in
+            [(0, "a."), (1, "."), (1, "10.0.0.1."), (1, "a\\032b."), (1, "*.a."), (1, "-a.")]
         {
-            assert_eq!(with(port, wrong), None, "{wrong}");
+            assert_eq!(with(port, invalid), None, "{invalid}");
         }
     }
 
     proptest! {
         #[test]
-        fn nothing_is_lost_and_priorities_rise(
+        fn ordering_keeps_all_records_and_sorts_by_priority(
             records in proptest::collection::vec((0_u16..4, prop_oneof![Just(0), any::<u16>()], any::<u16>()), 0..40),
             seed: u64,
         ) {
@@ -108,7 +109,7 @@ mod tests {
         }
 
         #[test]
-        fn where_0_is_never_drawn_weight_0_comes_last(weights in proptest::collection::vec(0_u16..5, 1..20)) {
+        fn weight_0_comes_last_if_0_is_never_drawn(weights in proptest::collection::vec(0_u16..5, 1..20)) {
             /// A random source that always returns the maximum value.
             struct Greatest;
             impl Entropy for Greatest {

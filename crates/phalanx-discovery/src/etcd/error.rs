@@ -19,9 +19,9 @@ pub enum EtcdError {
 
 /// An error from a request to etcd.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(super) enum AskError {
+pub(super) enum RequestError {
     #[error("{0}")]
-    SetUp(String),
+    Setup(String),
     #[error("no etcd member responded: {0}")]
     Unreachable(String),
     #[error("etcd requires authentication: give user and password-file")]
@@ -46,8 +46,8 @@ pub(super) enum AskError {
     NoCluster,
 }
 
-impl From<HttpError> for AskError {
+impl From<HttpError> for RequestError {
     fn from(error: HttpError) -> Self {
-        Self::SetUp(error.to_string())
+        Self::Setup(error.to_string())
     }
 }

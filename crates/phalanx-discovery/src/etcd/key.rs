@@ -17,7 +17,7 @@ pub(super) struct Range {
 impl Range {
     /// Returns the key range of one cluster, or of all clusters. The trailing slash keeps `/phalanx2` out of
     /// `/phalanx`.
-    pub(super) fn of(prefix: &str, cluster: Option<&str>) -> Self {
+    pub(super) fn for_cluster(prefix: &str, cluster: Option<&str>) -> Self {
         let key = match cluster {
             Some(cluster) => format!("{prefix}/{cluster}/"),
             None => format!("{prefix}/"),
@@ -28,7 +28,7 @@ impl Range {
 }
 
 /// Returns the etcd key of a node's record.
-pub(super) fn of_node(prefix: &str, cluster: &str, node: &NodeId) -> String {
+pub(super) fn for_node(prefix: &str, cluster: &str, node: &NodeId) -> String {
     format!("{prefix}/{cluster}/{node}")
 }
 
@@ -60,22 +60,22 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn ranges_end_with_their_slash() {
-        let range = Range::of("/phalanx", Some("abc"));
+    fn range_includes_trailing_slash() {
+        let range = Range::for_cluster("/phalanx", Some("abc"));
         assert_eq!(
             (range.key.as_str(), range.end.as_slice()),
             ("/phalanx/abc/", b"/phalanx/abc0".as_slice())
         );
-        assert_eq!(Range::of("/phalanx", None).end, b"/phalanx0");
+        assert_eq!(Range::for_cluster("/phalanx", None).end, b"/phalanx0");
     }
 
     #[test]
-    fn a_prefix_is_a_path() {
-        for good in ["/phalanx", "/a/b-c/D_e.1"] {
-            assert_eq!(check_prefix(good), Ok(()));
+    fn prefix_must_be_a_path() {
+        for valid in ["/phalanx", "/a/b-c/D_e.1"] {
+            assert_eq!(check_prefix(valid), Ok(()));
         }
-        for wrong in ["", "/", "phalanx", "/a/", "//a", "/a//b", "/a b", "/ä", "/a\0"] {
-            assert!(check_prefix(wrong).is_err(), "{wrong}");
+        for invalid in ["", "/", "phalanx", "/a/", "//a", "/a//b", "/a b", "/ä", "/a\0"] {
+            assert!(check_prefix(invalid).is_err(), "{invalid}");
         }
         assert!(check_prefix(&format!("/{}", "a".repeat(PREFIX_BYTES_MAX))).is_err());
     }
@@ -87,7 +87,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_range_holds_exactly_what_has_its_prefix(prefix in bytes(), rest in bytes(), other in bytes()) {
+        fn range_contains_exactly_the_keys_with_its_prefix(prefix in bytes(), rest in bytes(), other in bytes()) {
             let end = prefix_end(&prefix);
             let is_inside = |key: &[u8]| {
                 let before_end = end == [0] || key < end.as_slice();

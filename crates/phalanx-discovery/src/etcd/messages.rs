@@ -44,7 +44,7 @@ struct Header {
 }
 
 #[derive(Deserialize)]
-struct RangeAnswer {
+struct RangeResponse {
     header: Header,
     #[serde(default)]
     kvs: Vec<KeyValue>,
@@ -60,7 +60,7 @@ struct KeyValue {
 }
 
 #[derive(Deserialize)]
-struct LeaseAnswer {
+struct LeaseResponse {
     #[serde(rename = "ID")]
     id: String,
     #[serde(rename = "TTL", default)]
@@ -75,7 +75,7 @@ struct Streamed<T> {
 }
 
 #[derive(Deserialize)]
-struct WatchAnswer {
+struct WatchResponse {
     header: Option<Header>,
     #[serde(default)]
     canceled: bool,
@@ -86,7 +86,7 @@ struct WatchAnswer {
 }
 
 #[derive(Deserialize)]
-struct TokenAnswer {
+struct TokenResponse {
     token: String,
 }
 
@@ -97,11 +97,11 @@ pub(super) fn encode(bytes: &[u8]) -> String {
 
 /// Parses the response to a range request.
 pub(super) fn entries(json: &[u8]) -> Result<Entries, String> {
-    let answer: RangeAnswer = parse(json)?;
-    let revision = number(&answer.header.revision)?;
+    let response: RangeResponse = parse(json)?;
+    let revision = number(&response.header.revision)?;
     let bytes = |text: &str| STANDARD.decode(text).map_err(|error| error.to_string());
-    let pairs = answer.kvs.iter().map(|pair| Ok((bytes(&pair.key)?, bytes(&pair.value)?)));
-    Ok(Entries { revision, pairs: pairs.collect::<Result<_, String>>()?, more: answer.more })
+    let pairs = response.kvs.iter().map(|pair| Ok((bytes(&pair.key)?, bytes(&pair.value)?)));
+    Ok(Entries { revision, pairs: pairs.collect::<Result<_, String>>()?, more: response.more })
 }
 
 /// Parses the response to a lease grant.
@@ -111,40 +111,40 @@ pub(super) fn granted(json: &[u8]) -> Result<Lease, String> {
 
 /// Parses the response to a lease renewal, which is one message of a stream.
 pub(super) fn renewed(json: &[u8]) -> Result<Lease, String> {
-    match parse::<Streamed<LeaseAnswer>>(json)? {
-        Streamed { result: Some(answer), .. } => lease(&answer),
-        Streamed { error, .. } => Err(words(&error)),
+    match parse::<Streamed<LeaseResponse>>(json)? {
+        Streamed { result: Some(response), .. } => lease(&response),
+        Streamed { error, .. } => Err(error_text(&error)),
     }
 }
 
 /// Parses one line of a watch stream.
 pub(super) fn watch_line(json: &[u8]) -> Result<WatchLine, String> {
-    Ok(match parse::<Streamed<WatchAnswer>>(json)? {
-        Streamed { result: Some(answer), .. } if answer.canceled => {
-            WatchLine::Ended(without_code(&answer.cancel_reason).to_owned())
+    Ok(match parse::<Streamed<WatchResponse>>(json)? {
+        Streamed { result: Some(response), .. } if response.canceled => {
+            WatchLine::Ended(without_code(&response.cancel_reason).to_owned())
         }
-        Streamed { result: Some(answer), .. } if answer.events.is_empty() => WatchLine::Quiet,
-        Streamed { result: Some(WatchAnswer { header, .. }), .. } => {
+        Streamed { result: Some(response), .. } if response.events.is_empty() => WatchLine::Quiet,
+        Streamed { result: Some(WatchResponse { header, .. }), .. } => {
             // Treat a change without a revision as newer than anything known.
             WatchLine::Changed(header.map_or(Ok(i64::MAX), |header| number(&header.revision))?)
         }
-        Streamed { error, .. } => WatchLine::Ended(words(&error)),
+        Streamed { error, .. } => WatchLine::Ended(error_text(&error)),
     })
 }
 
 /// Extracts the auth token from an authentication response.
 pub(super) fn token(json: &[u8]) -> Result<String, String> {
-    parse(json).map(|TokenAnswer { token }| token)
+    parse(json).map(|TokenResponse { token }| token)
 }
 
 /// Extracts the message from an error response in any of etcd's formats. The message is empty if there is
 /// none or the body is another server's HTML page. The flag is `true` if the message came from etcd's
 /// gateway, which responds in JSON.
-pub(super) fn refusal(body: &[u8]) -> (String, bool) {
+pub(super) fn parse_error(body: &[u8]) -> (String, bool) {
     if let Ok(json) = parse::<Value>(body) {
-        let said = words(&json);
-        let is_of_gateway = !said.is_empty();
-        return (said, is_of_gateway);
+        let message = error_text(&json);
+        let is_from_gateway = !message.is_empty();
+        return (message, is_from_gateway);
     }
     let text = std::str::from_utf8(body).unwrap_or_default().trim();
     (if text.starts_with('<') { String::new() } else { text.to_owned() }, false)
@@ -152,14 +152,14 @@ pub(super) fn refusal(body: &[u8]) -> (String, bool) {
 
 /// Returns the message of a JSON error, which is a string or an object that contains one. The field's name
 /// and depth vary between etcd versions.
-fn words(json: &Value) -> String {
+fn error_text(json: &Value) -> String {
     match json {
         Value::String(text) => without_code(text).to_owned(),
         Value::Object(fields) => ["message", "error", "http_status"]
             .iter()
             .filter_map(|name| fields.get(*name))
-            .map(words)
-            .find(|said| !said.is_empty())
+            .map(error_text)
+            .find(|message| !message.is_empty())
             .unwrap_or_default(),
         _ => String::new(),
     }
@@ -168,11 +168,11 @@ fn words(json: &Value) -> String {
 /// Strips gRPC's `rpc error: code = … desc = ` prefix, which does not help the user.
 fn without_code(text: &str) -> &str {
     let rest = text.strip_prefix("rpc error: code = ").and_then(|rest| rest.split_once(" desc = "));
-    rest.map_or(text, |(_, said)| said)
+    rest.map_or(text, |(_, message)| message)
 }
 
-fn lease(answer: &LeaseAnswer) -> Result<Lease, String> {
-    Ok(Lease { id: number(&answer.id)?, ttl_s: u64::try_from(number(&answer.ttl)?).unwrap_or(0) })
+fn lease(response: &LeaseResponse) -> Result<Lease, String> {
+    Ok(Lease { id: number(&response.id)?, ttl_s: u64::try_from(number(&response.ttl)?).unwrap_or(0) })
 }
 
 /// Parses a 64-bit number that is encoded as a string. An empty string is zero.
@@ -190,7 +190,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn answers_are_read() {
+    fn responses_are_parsed() {
         let json = br#"{"header":{"revision":"5"},"kvs":[{"key":"L2E=","value":"Yg=="},{"key":"L2M="}],"count":"2"}"#;
         let pairs = vec![(b"/a".to_vec(), b"b".to_vec()), (b"/c".to_vec(), vec![])];
         assert_eq!(entries(json), Ok(Entries { revision: 5, pairs, more: false }));
@@ -210,10 +210,10 @@ mod tests {
     }
 
     #[test]
-    fn refusals_are_words_in_whatever_form_they_come() {
+    fn error_messages_are_extracted_from_every_format() {
         let nested =
             r#"{"error":{"grpc_code":16,"http_code":401,"message":"a b","http_status":"Unauthorized"}}"#;
-        for (body, said, is_of_gateway) in [
+        for (body, message, is_from_gateway) in [
             (r#"{"error":"a b","code":3}"#, "a b", true),
             (r#"{"error":"a","message":"a b"}"#, "a b", true),
             (nested, "a b", true),
@@ -225,7 +225,7 @@ mod tests {
             ("{}", "", false),
             ("", "", false),
         ] {
-            assert_eq!(refusal(body.as_bytes()), (said.to_owned(), is_of_gateway), "{body}");
+            assert_eq!(parse_error(body.as_bytes()), (message.to_owned(), is_from_gateway), "{body}");
         }
         assert_eq!(watch_line(nested.as_bytes()), Ok(WatchLine::Ended("a b".to_owned())));
         assert_eq!(watch_line(br#"{"error":"a b"}"#), Ok(WatchLine::Ended("a b".to_owned())));
@@ -234,9 +234,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_bytes_make_it_panic(bytes: Vec<u8>, text in "[\\[\\]{}:,\"a-zA-Z0-9=]{0,60}") {
+        fn arbitrary_input_does_not_panic(bytes: Vec<u8>, text in "[\\[\\]{}:,\"a-zA-Z0-9=]{0,60}") {
             for json in [bytes.as_slice(), text.as_bytes()] {
-                let _ = (entries(json), granted(json), renewed(json), watch_line(json), token(json), refusal(json));
+                let _ = (entries(json), granted(json), renewed(json), watch_line(json), token(json), parse_error(json));
             }
         }
     }

@@ -5,11 +5,11 @@
 //! merely slow publishes itself again.
 
 mod address;
-mod announce;
 mod error;
 mod gateway;
 mod key;
 mod messages;
+mod publication;
 mod record;
 mod watch;
 
@@ -22,12 +22,12 @@ use std::time::Duration;
 
 use phalanx_base::{Address, Host};
 
-use crate::http::{Live, Outage, TlsFiles};
+use crate::http::{Outage, TlsFiles, WatchCache};
 use crate::{
     Announcement, Attempt, BoxFuture, Candidates, Discover, DiscoverContext, DiscoverError, Refresh,
     StaticPeers,
 };
-use error::AskError;
+use error::RequestError;
 use gateway::Gateway;
 use key::Range;
 use messages::Entries;
@@ -92,8 +92,8 @@ pub struct Etcd {
     token: Mutex<Option<String>>,
     /// The last lookup result and its cluster, kept so that no change is missed between a lookup and the next
     /// watch.
-    known: Mutex<Option<Known>>,
-    live: Live<Listed>,
+    last_seen: Mutex<Option<LastSeen>>,
+    cache: WatchCache<Listing>,
     outage: Outage,
     /// Ensures that the warning about too many keys is logged only once.
     too_many: Once,
@@ -101,13 +101,13 @@ pub struct Etcd {
 
 /// The node addresses last seen for one cluster, or for all clusters if `cluster` is `None`.
 #[derive(PartialEq, Eq)]
-struct Known {
+struct LastSeen {
     cluster: Option<String>,
     addresses: BTreeSet<Address>,
 }
 
 /// The cached result of an etcd range request, and the cluster it was made for.
-struct Listed {
+struct Listing {
     cluster: Option<String>,
     addresses: Vec<Address>,
     /// The etcd revision at which the range was read.
@@ -145,8 +145,8 @@ impl Etcd {
             refresh: Refresh::default(),
             preferred: AtomicUsize::new(0),
             token: Mutex::new(None),
-            known: Mutex::new(None),
-            live: Live::default(),
+            last_seen: Mutex::new(None),
+            cache: WatchCache::default(),
             outage: Outage::default(),
             too_many: Once::new(),
         })
@@ -205,32 +205,33 @@ impl Etcd {
     }
 
     /// Reads all node records from etcd and returns their addresses.
-    async fn addresses(&self, context: &DiscoverContext) -> Result<Vec<Address>, AskError> {
-        self.live.list(self.list(context), |listed| listed.addresses.clone()).await
+    async fn addresses(&self, context: &DiscoverContext) -> Result<Vec<Address>, RequestError> {
+        self.cache.list(self.list(context), |listing| listing.addresses.clone()).await
     }
 
-    async fn list(&self, context: &DiscoverContext) -> Result<Listed, AskError> {
+    async fn list(&self, context: &DiscoverContext) -> Result<Listing, RequestError> {
         let cluster = context.cluster.as_ref().map(|cluster| cluster.id.as_str());
-        let range = Range::of(&self.prefix, cluster);
+        let range = Range::for_cluster(&self.prefix, cluster);
         let (endpoint, entries) = Gateway::open(self, context)?.range(&range).await?;
-        let read = read(&self.prefix, cluster, &entries);
+        let parsed = parse_entries(&self.prefix, cluster, &entries);
         let name = format!("{endpoint}{}", range.key);
-        let lines: Vec<String> = read.iter().map(|(key, record)| line(key, record)).collect();
+        let lines: Vec<String> = parsed.iter().map(|(key, record)| journal_line(key, record)).collect();
         context.tried(|| Attempt { kind: "etcd", name: name.clone(), outcome: Ok(lines.clone()) });
-        let records: Vec<Record> = read.into_iter().filter_map(|(_, record)| record.ok()).collect();
+        let records: Vec<Record> = parsed.into_iter().filter_map(|(_, record)| record.ok()).collect();
         let (cluster, addresses) = (cluster.map(str::to_owned), record::addresses(&records));
-        Ok(Listed { cluster, addresses, revision: entries.revision, is_current: true, name, lines })
+        Ok(Listing { cluster, addresses, revision: entries.revision, is_current: true, name, lines })
     }
 
     /// Stores `addresses` and returns whether they differ from the previous set. The first result and a
     /// different order do not count as changes.
-    fn is_new(&self, context: &DiscoverContext, addresses: &[Address]) -> bool {
+    fn has_changed(&self, context: &DiscoverContext, addresses: &[Address]) -> bool {
         let cluster = context.cluster.as_ref().map(|cluster| cluster.id.clone());
-        let now = Known { cluster, addresses: addresses.iter().cloned().collect() };
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_new = known.as_ref().is_some_and(|known| known.cluster == now.cluster && *known != now);
-        *known = Some(now);
-        is_new
+        let now = LastSeen { cluster, addresses: addresses.iter().cloned().collect() };
+        let mut last_seen = self.last_seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let has_changed =
+            last_seen.as_ref().is_some_and(|last_seen| last_seen.cluster == now.cluster && *last_seen != now);
+        *last_seen = Some(now);
+        has_changed
     }
 
     fn scheme(&self) -> &'static str {
@@ -246,18 +247,18 @@ impl Etcd {
 }
 
 /// Parses each etcd entry into its key and either a node record or the reason why it is invalid.
-fn read(
+fn parse_entries(
     prefix: &str,
     cluster: Option<&str>,
     entries: &Entries,
 ) -> Vec<(String, Result<Record, &'static str>)> {
-    let of = |(key, value): &(Vec<u8>, Vec<u8>)| {
+    let parse = |(key, value): &(Vec<u8>, Vec<u8>)| {
         (String::from_utf8_lossy(key).into_owned(), Record::read(prefix, cluster, key, value))
     };
-    entries.pairs.iter().map(of).collect()
+    entries.pairs.iter().map(parse).collect()
 }
 
-fn line(key: &str, record: &Result<Record, &'static str>) -> String {
+fn journal_line(key: &str, record: &Result<Record, &'static str>) -> String {
     match record {
         Ok(record) => {
             let addresses: Vec<String> = record.addresses.iter().map(ToString::to_string).collect();
@@ -269,11 +270,11 @@ fn line(key: &str, record: &Result<Record, &'static str>) -> String {
 
 impl Discover for Etcd {
     async fn find(&self, context: &DiscoverContext) -> Result<Candidates, DiscoverError> {
-        let addresses = match watch::watched(self, context) {
+        let addresses = match watch::cached_addresses(self, context) {
             Some(addresses) => addresses,
             None => self.addresses(context).await.map_err(DiscoverError::other)?,
         };
-        self.is_new(context, &addresses);
+        self.has_changed(context, &addresses);
         StaticPeers::new(addresses).find(context).await
     }
 
@@ -287,7 +288,7 @@ impl Discover for Etcd {
         who: &Announcement,
         withdrawn: BoxFuture<'_, ()>,
     ) -> Result<(), DiscoverError> {
-        announce::announce(self, context, who, withdrawn).await.map_err(DiscoverError::other)
+        publication::announce(self, context, who, withdrawn).await.map_err(DiscoverError::other)
     }
 
     fn refresh(&self) -> Refresh {

@@ -20,17 +20,17 @@ pub(super) struct Record {
 }
 
 impl Record {
-    pub(super) fn new(cluster: &str, who: &Announcement) -> Self {
+    pub(super) fn new(cluster: &str, announcement: &Announcement) -> Self {
         Self {
             cluster: cluster.to_owned(),
-            node: who.boot.node.clone(),
-            generation: who.boot.generation,
-            addresses: who.addresses.iter().cloned().collect(),
+            node: announcement.boot.node.clone(),
+            generation: announcement.boot.generation,
+            addresses: announcement.addresses.iter().cloned().collect(),
         }
     }
 
     pub(super) fn key(&self, prefix: &str) -> String {
-        key::of_node(prefix, &self.cluster, &self.node)
+        key::for_node(prefix, &self.cluster, &self.node)
     }
 
     pub(super) fn json(&self) -> Vec<u8> {
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_is_readable_and_comes_back() {
+    fn record_round_trips_and_is_validated() {
         let record = record("media-1", &["10.0.0.1:7000", "[::1];transport=quic"]);
         let json = String::from_utf8(record.json()).unwrap();
         assert_eq!(
@@ -98,7 +98,7 @@ mod tests {
         assert_eq!(read(None, "/p/abc/media-1", &json), Ok(record.clone()));
         let later = json.replace("\"node\"", "\"zone\":{\"a\":[1]},\"node\"");
         assert_eq!(read(None, "/p/abc/media-1", &later), Ok(record));
-        for (cluster, key, value, part) in [
+        for (cluster, key, value, expected) in [
             (Some("abd"), "/p/abc/media-1", json.clone(), "another cluster"),
             (None, "/p/abc/media-2", json.clone(), "key"),
             (None, "/p/abc/media-1/more", json.clone(), "key"),
@@ -107,7 +107,7 @@ mod tests {
             (None, "/p/abc/media-1", format!("{json}{}", " ".repeat(VALUE_BYTES_MAX)), "too long"),
         ] {
             let error = read(cluster, key, &value).unwrap_err();
-            assert!(error.contains(part), "{error}");
+            assert!(error.contains(expected), "{error}");
         }
     }
 
@@ -122,7 +122,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_value_makes_it_panic(value: Vec<u8>, key: Vec<u8>, text in "[\\[\\]{}:,\"a-z0-9]{0,60}") {
+        fn arbitrary_input_does_not_panic(value: Vec<u8>, key: Vec<u8>, text in "[\\[\\]{}:,\"a-z0-9]{0,60}") {
             let _ = Record::read("/p", None, &key, &value);
             let _ = Record::read("/p", Some("abc"), &key, text.as_bytes());
         }

@@ -5,14 +5,14 @@ use std::time::Duration;
 use phalanx_base::Entropy;
 
 /// The backoff after the first failure.
-const PAUSE_FIRST: Duration = Duration::from_millis(500);
+const DELAY_INITIAL: Duration = Duration::from_millis(500);
 
 /// The maximum backoff, equal to the lookup interval of a cluster that has formed.
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+const DELAY_MAX: Duration = Duration::from_secs(30);
 
 /// The longest `Retry-After` that is honored. Letting nodes find each other matters more than a server's
 /// request to wait for an hour.
-const ASKED_MAX: Duration = Duration::from_secs(60);
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 
 /// Exponential backoff from 0.5 s to 30 s. The upper half of each delay is random, so that nodes do not retry
 /// together. The lower half is fixed, so that no node retries immediately.
@@ -23,13 +23,13 @@ pub(crate) struct Backoff {
 
 impl Backoff {
     /// Returns the next delay, plus the server's `retry_after` (up to `RETRY_AFTER_MAX`).
-    pub(crate) fn pause(&mut self, entropy: &dyn Entropy, asked: Option<Duration>) -> Duration {
+    pub(crate) fn next_delay(&mut self, entropy: &dyn Entropy, retry_after: Option<Duration>) -> Duration {
         // After 16 doublings the delay is always at its maximum.
-        let whole = PAUSE_FIRST.saturating_mul(1 << self.failures.min(16)).min(PAUSE_MAX);
+        let ceiling = DELAY_INITIAL.saturating_mul(1 << self.failures.min(16)).min(DELAY_MAX);
         self.failures = self.failures.saturating_add(1);
-        let share = (entropy.bits64() >> 11) as f64 / (1_u64 << 53) as f64;
-        let pause = whole / 2 + (whole / 2).mul_f64(share);
-        pause + asked.unwrap_or_default().min(ASKED_MAX)
+        let jitter = (entropy.bits64() >> 11) as f64 / (1_u64 << 53) as f64;
+        let delay = ceiling / 2 + (ceiling / 2).mul_f64(jitter);
+        delay + retry_after.unwrap_or_default().min(RETRY_AFTER_MAX)
     }
 
     /// Resets the backoff to its initial delay after a success.
@@ -51,16 +51,18 @@ mod tests {
     }
 
     #[test]
-    fn pauses_double_up_to_their_cap_and_are_never_zero() {
+    fn delays_double_up_to_the_cap_and_are_never_zero() {
         let mut backoff = Backoff::default();
-        let pauses: Vec<_> = (0..9).map(|_| backoff.pause(&Bits(0), None).as_millis()).collect();
-        assert_eq!(pauses, [250, 500, 1_000, 2_000, 4_000, 8_000, 15_000, 15_000, 15_000]);
-        let last = backoff.pause(&Bits(255), None);
-        assert!(last > PAUSE_MAX.mul_f64(0.999) && last <= PAUSE_MAX, "{last:?}");
+        let delays: Vec<_> = (0..9).map(|_| backoff.next_delay(&Bits(0), None).as_millis()).collect();
+        assert_eq!(delays, [250, 500, 1_000, 2_000, 4_000, 8_000, 15_000, 15_000, 15_000]);
+        let last = backoff.next_delay(&Bits(255), None);
+        assert!(last > DELAY_MAX.mul_f64(0.999) && last <= DELAY_MAX, "{last:?}");
         backoff.failures = u32::MAX;
-        assert_eq!(backoff.pause(&Bits(0), None).as_secs(), 15);
+        assert_eq!(backoff.next_delay(&Bits(0), None).as_secs(), 15);
         backoff.reset();
-        assert_eq!(backoff.pause(&Bits(0), Some(Duration::from_secs(3))).as_millis(), 3_250);
-        assert!(backoff.pause(&Bits(255), Some(Duration::MAX)) <= ASKED_MAX + Duration::from_secs(1));
+        assert_eq!(backoff.next_delay(&Bits(0), Some(Duration::from_secs(3))).as_millis(), 3_250);
+        assert!(
+            backoff.next_delay(&Bits(255), Some(Duration::MAX)) <= RETRY_AFTER_MAX + Duration::from_secs(1)
+        );
     }
 }

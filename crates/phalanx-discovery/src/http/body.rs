@@ -5,7 +5,7 @@ use reqwest::Response;
 use super::{HttpError, transfer};
 
 /// Reads a complete response body. Fails and stops reading as soon as the body exceeds `bytes_max`.
-pub(crate) async fn whole_body(response: &mut Response, bytes_max: usize) -> Result<Vec<u8>, HttpError> {
+pub(crate) async fn read_body(response: &mut Response, bytes_max: usize) -> Result<Vec<u8>, HttpError> {
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await.map_err(transfer)? {
         if body.len() + chunk.len() > bytes_max {

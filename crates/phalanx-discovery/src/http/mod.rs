@@ -8,9 +8,9 @@
 mod backoff;
 mod body;
 mod files;
-mod live;
 mod outage;
 mod tls;
+mod watch_cache;
 
 use std::error::Error;
 use std::sync::Arc;
@@ -23,17 +23,17 @@ use reqwest::redirect::Policy;
 use crate::{DiscoverContext, Resolver};
 
 pub(crate) use backoff::Backoff;
-pub(crate) use body::{Lines, whole_body};
+pub(crate) use body::{Lines, read_body};
 pub(crate) use files::{read_file, read_secret};
-pub(crate) use live::{Live, Said, Watch};
 pub(crate) use outage::Outage;
 pub(crate) use tls::{Pem, TlsFiles};
+pub(crate) use watch_cache::{Watch, WatchCache, WatchUpdate};
 
 /// The connection timeout. It is short because the server is nearby and there may be another to try.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// The idle time after which TCP keepalive checks that the server of a watch is still reachable.
-const KEEPALIVE_PAUSE: Duration = Duration::from_secs(20);
+const KEEPALIVE_IDLE_TIME: Duration = Duration::from_secs(20);
 
 /// The maximum number of characters to quote from an error message.
 const QUOTED_CHARS_MAX: usize = 300;
@@ -56,21 +56,21 @@ pub(crate) enum HttpError {
 pub(crate) fn client(context: &DiscoverContext, files: &TlsFiles) -> Result<reqwest::Client, HttpError> {
     reqwest::Client::builder()
         .use_preconfigured_tls(files.configuration()?)
-        .dns_resolver(Arc::new(Names(context.resolver.clone())))
+        .dns_resolver(Arc::new(ResolverAdapter(context.resolver.clone())))
         .redirect(Policy::none())
         .no_proxy()
         .http1_only()
         .connect_timeout(CONNECT_TIME_MAX)
-        .tcp_keepalive(KEEPALIVE_PAUSE)
+        .tcp_keepalive(KEEPALIVE_IDLE_TIME)
         .user_agent(concat!("phalanx/", env!("CARGO_PKG_VERSION")))
         .build()
         .map_err(|error| HttpError::Client(chain(&error)))
 }
 
 /// An adapter from the context's resolver to reqwest's resolver trait.
-struct Names(Arc<dyn Resolver>);
+struct ResolverAdapter(Arc<dyn Resolver>);
 
-impl Resolve for Names {
+impl Resolve for ResolverAdapter {
     fn resolve(&self, name: Name) -> Resolving {
         let resolver = self.0.clone();
         Box::pin(async move {
@@ -88,10 +88,10 @@ pub(crate) fn chain(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {
-        let part = error.to_string();
+        let message = error.to_string();
         // Some errors already include their source in their message.
-        if !text.contains(&part) {
-            text = format!("{text}: {part}");
+        if !text.contains(&message) {
+            text = format!("{text}: {message}");
         }
         cause = error.source();
     }

@@ -21,7 +21,7 @@ impl Outage {
     }
 
     /// Records that the watch works, and logs the recovery if it was failing.
-    pub(crate) fn is_over(&self, server: &'static str) {
+    pub(crate) fn recovered(&self, server: &'static str) {
         if self.0.swap(false, Ordering::Relaxed) {
             info!(server, "the discovery watch has recovered");
         }

@@ -11,7 +11,7 @@ use rustls::{ClientConfig, RootCertStore};
 
 use super::files::read_file;
 use super::{HttpError, chain};
-use crate::odd_lines::{OddLine, OddLines};
+use crate::invalid_lines::{InvalidLine, InvalidLineLog};
 
 /// The prefix of the first line of a PEM section.
 const BEGIN: &[u8] = b"-----BEGIN ";
@@ -25,7 +25,7 @@ pub(crate) struct TlsFiles {
     /// The client's certificate chain and private key, for servers that require them.
     pub(crate) identity: Option<(Pem, Pem)>,
     /// The invalid CA certificates that have already been logged.
-    pub(crate) odd: Arc<OddLines>,
+    pub(crate) invalid: Arc<InvalidLineLog>,
 }
 
 /// A source of PEM data: a file that is read at each use, or data embedded in another file such as a
@@ -33,24 +33,24 @@ pub(crate) struct TlsFiles {
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) enum Pem {
     File(PathBuf),
-    Within { file: PathBuf, pem: Vec<u8> },
+    Embedded { file: PathBuf, pem: Vec<u8> },
 }
 
 impl Pem {
     pub(crate) fn path(&self) -> &Path {
         match self {
-            Self::File(path) | Self::Within { file: path, .. } => path,
+            Self::File(path) | Self::Embedded { file: path, .. } => path,
         }
     }
 
     fn read(&self) -> Result<Vec<u8>, HttpError> {
         match self {
             Self::File(path) => read_file(path),
-            Self::Within { pem, .. } => Ok(pem.clone()),
+            Self::Embedded { pem, .. } => Ok(pem.clone()),
         }
     }
 
-    fn wrong(&self, reason: String) -> HttpError {
+    fn error(&self, reason: String) -> HttpError {
         HttpError::File { path: self.path().display().to_string(), reason }
     }
 }
@@ -83,10 +83,10 @@ impl TlsFiles {
         let mut configuration = match &self.identity {
             None => builder.with_no_client_auth(),
             Some((certificates, key)) => {
-                let own = own_certificates(certificates)?;
+                let own = client_certificates(certificates)?;
                 let der = PrivateKeyDer::from_pem_slice(&key.read()?)
-                    .map_err(|_| key.wrong("no PEM private key found".to_owned()))?;
-                builder.with_client_auth_cert(own, der).map_err(|error| key.wrong(chain(&error)))?
+                    .map_err(|_| key.error("no PEM private key found".to_owned()))?;
+                builder.with_client_auth_cert(own, der).map_err(|error| key.error(chain(&error)))?
             }
         };
         configuration.alpn_protocols = vec![b"http/1.1".to_vec()];
@@ -95,7 +95,7 @@ impl TlsFiles {
 
     /// Loads the valid CA certificates. An invalid one is skipped and logged once.
     fn authorities(&self, ca: &Pem) -> Result<RootCertStore, HttpError> {
-        let (mut roots, mut odd) = (RootCertStore::empty(), Vec::new());
+        let (mut roots, mut invalid) = (RootCertStore::empty(), Vec::new());
         for (number, section) in sections(&ca.read()?) {
             let added = match CertificateDer::from_pem_slice(section) {
                 Ok(certificate) => roots.add(certificate).map_err(|error| chain(&error)),
@@ -107,14 +107,14 @@ impl TlsFiles {
                 Err(error) => Err(chain(&error)),
             };
             if let Err(reason) = added {
-                odd.push(OddLine::new(number, b"a certificate", &reason));
+                invalid.push(InvalidLine::new(number, b"a certificate", &reason));
             }
         }
         if roots.is_empty() {
-            let why = odd.first().map_or_else(String::new, |odd| format!(": {odd}"));
-            return Err(ca.wrong(format!("no valid PEM certificate found{why}")));
+            let why = invalid.first().map_or_else(String::new, |invalid| format!(": {invalid}"));
+            return Err(ca.error(format!("no valid PEM certificate found{why}")));
         }
-        self.odd.tell(ca.path(), odd);
+        self.invalid.report(ca.path(), invalid);
         Ok(roots)
     }
 }
@@ -137,13 +137,13 @@ fn sections(pem: &[u8]) -> Vec<(usize, &[u8])> {
 
 /// Loads the client's certificate chain. Any invalid certificate is an error, because skipping it would break
 /// the chain.
-fn own_certificates(certificates: &Pem) -> Result<Vec<CertificateDer<'static>>, HttpError> {
+fn client_certificates(certificates: &Pem) -> Result<Vec<CertificateDer<'static>>, HttpError> {
     let pem = certificates.read()?;
     let found: Vec<_> = CertificateDer::pem_slice_iter(&pem)
         .collect::<Result<_, _>>()
-        .map_err(|error| certificates.wrong(chain(&error)))?;
+        .map_err(|error| certificates.error(chain(&error)))?;
     if found.is_empty() {
-        return Err(certificates.wrong("no PEM certificate found".to_owned()));
+        return Err(certificates.error("no PEM certificate found".to_owned()));
     }
     Ok(found)
 }
@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_certificate_that_cannot_be_read_costs_no_other_one() {
+    fn invalid_ca_certificate_does_not_affect_others() {
         let good = || {
             let key = rcgen::KeyPair::generate().unwrap();
             rcgen::CertificateParams::new(vec!["a".to_owned()]).unwrap().self_signed(&key).unwrap().pem()
@@ -162,14 +162,14 @@ mod tests {
         let (garbled, cut) = (damaged.replace("AAAA", "*"), &good()[..200]);
         let other = damaged.replace("CERTIFICATE", "X509 CRL");
         let text = ["# ours\r\n", damaged, &good(), cut, "\n", &good(), &garbled, &other, &good()].concat();
-        let within = |text: &str| Pem::Within { file: "ca.pem".into(), pem: text.into() };
+        let embedded = |text: &str| Pem::Embedded { file: "ca.pem".into(), pem: text.into() };
         let files = TlsFiles::default();
-        assert_eq!(files.authorities(&within(&text)).unwrap().len(), 3);
+        assert_eq!(files.authorities(&embedded(&text)).unwrap().len(), 3);
         for none in ["", &other, &[damaged, cut, &garbled].concat()] {
-            let error = files.authorities(&within(none)).unwrap_err().to_string();
+            let error = files.authorities(&embedded(none)).unwrap_err().to_string();
             assert!(error.contains("ca.pem: no valid PEM certificate found"), "{error}");
         }
-        let error = files.authorities(&within(&format!("\n{cut}"))).unwrap_err().to_string();
+        let error = files.authorities(&embedded(&format!("\n{cut}"))).unwrap_err().to_string();
         assert!(error.ends_with("line 2, \"a certificate\": the END line is missing"), "{error}");
     }
 }

@@ -12,121 +12,126 @@ pub(crate) fn from_address(address: &mut StrategyAddress) -> Result<DynDiscover,
 
 fn strategy(address: &mut StrategyAddress) -> Result<Kubernetes, StrategyError> {
     if address.path().is_some() {
-        return Err(address.wrong("Kubernetes discovery takes no path: use SERVICE.NAMESPACE and parameters"));
+        return Err(
+            address.invalid("Kubernetes discovery takes no path: use SERVICE.NAMESPACE and parameters")
+        );
     }
     let (service, mut namespace, host_port) = host(address)?;
     let given = address.take("namespace");
     if given.is_some() && namespace.is_some() {
-        return Err(address.wrong("the namespace is given twice: after the service name and in namespace="));
+        return Err(address.invalid("the namespace is given twice: after the service name and in namespace="));
     }
     namespace = namespace.or(given);
     let selector = address.take("selector");
-    let made = match (service, selector) {
+    let kubernetes = match (service, selector) {
         (Some(service), None) => Kubernetes::service(&service),
         (None, Some(selector)) => Kubernetes::pods(&selector),
         _ => {
             return Err(
-                address.wrong("expected either a service (SERVICE.NAMESPACE) or selector=LABEL=VALUE")
+                address.invalid("expected either a service (SERVICE.NAMESPACE) or selector=LABEL=VALUE")
             );
         }
     };
-    let refused = |address: &StrategyAddress, error: KubernetesError| address.wrong(error.to_string());
-    let mut made = made.map_err(|error| refused(address, error))?;
+    let invalid = |address: &StrategyAddress, error: KubernetesError| address.invalid(error.to_string());
+    let mut kubernetes = kubernetes.map_err(|error| invalid(address, error))?;
     if let Some(namespace) = namespace {
-        made = made.namespace(&namespace).map_err(|error| refused(address, error))?;
+        kubernetes = kubernetes.namespace(&namespace).map_err(|error| invalid(address, error))?;
     }
     if let Some(server) = address.take("api") {
-        made = made.server(&server).map_err(|error| refused(address, error))?;
+        kubernetes = kubernetes.server(&server).map_err(|error| invalid(address, error))?;
     }
     if let Some(path) = address.take("token-file") {
-        made = made.token_file(path);
+        kubernetes = kubernetes.token_file(path);
     }
     if let Some(path) = address.take("ca-file") {
-        made = made.ca_file(path);
+        kubernetes = kubernetes.ca_file(path);
     }
-    made = port(address, made, host_port)?;
-    made = made.not_ready(address.take_parsed("not-ready")?.unwrap_or_default());
-    made = made.family(address.take_parsed("family")?.unwrap_or_default());
-    Ok(made.refresh(address.take_refresh()?))
+    kubernetes = port(address, kubernetes, host_port)?;
+    kubernetes = kubernetes.not_ready(address.take_parsed("not-ready")?.unwrap_or_default());
+    kubernetes = kubernetes.family(address.take_parsed("family")?.unwrap_or_default());
+    Ok(kubernetes.refresh(address.take_refresh()?))
 }
 
 /// The service, namespace and port in the host part of an address. Each is optional.
-type Place = (Option<String>, Option<String>, Option<u16>);
+type ServiceAddress = (Option<String>, Option<String>, Option<u16>);
 
-fn host(address: &StrategyAddress) -> Result<Place, StrategyError> {
+fn host(address: &StrategyAddress) -> Result<ServiceAddress, StrategyError> {
     let (name, port) = match address.hosts() {
         [] => return Ok((None, None, None)),
         [(Host::Name(name), port)] => (name.as_str(), *port),
         _ => {
-            return Err(
-                address.wrong("expected one service (SERVICE.NAMESPACE), not several hosts or an IP address")
-            );
+            return Err(address
+                .invalid("expected one service (SERVICE.NAMESPACE), not several hosts or an IP address"));
         }
     };
     let mut labels = name.split('.').map(str::to_owned);
     let (service, namespace) = (labels.next(), labels.next());
     if labels.next().is_some() {
         let hint = "expected SERVICE.NAMESPACE; for a fully qualified DNS name, use discover=kubernetes-dns";
-        return Err(address.wrong(hint));
+        return Err(address.invalid(hint));
     }
     Ok((service, namespace, port))
 }
 
 fn port(
     address: &mut StrategyAddress,
-    made: Kubernetes,
+    kubernetes: Kubernetes,
     host_port: Option<u16>,
 ) -> Result<Kubernetes, StrategyError> {
     let number = address.take_parsed::<std::num::NonZeroU16>("port")?.map(u16::from);
     match (host_port, number, address.take("port-name")) {
-        (None, None, None) => Ok(made),
-        (Some(port), None, None) | (None, Some(port), None) => Ok(made.port(port)),
-        (None, None, Some(name)) if !name.is_empty() => Ok(made.port_name(name)),
-        _ => {
-            Err(address
-                .wrong("the port is given twice or is empty: give only one of :PORT, port and port-name"))
-        }
+        (None, None, None) => Ok(kubernetes),
+        (Some(port), None, None) | (None, Some(port), None) => Ok(kubernetes.port(port)),
+        (None, None, Some(name)) if !name.is_empty() => Ok(kubernetes.port_name(name)),
+        _ => Err(address
+            .invalid("the port is given twice or is empty: give only one of :PORT, port and port-name")),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kubernetes::endpoint::{Choice, IpFamily, NotReady, PortChoice};
+    use crate::kubernetes::endpoint::{EndpointFilter, IpFamily, NotReady, PortSelector};
     use crate::kubernetes::objects::Resource;
 
-    fn read(text: &str) -> Result<Kubernetes, String> {
+    fn parse(text: &str) -> Result<Kubernetes, String> {
         let mut address: StrategyAddress = text.parse().map_err(|error: StrategyError| error.to_string())?;
         strategy(&mut address).map_err(|error| error.to_string())
     }
 
     #[test]
-    fn texts_are_read() {
-        let made =
-            read("phalanx://media.prod:7100;discover=kubernetes;family=ipv6;not-ready=exclude;refresh=1s");
-        let made = made.unwrap();
-        assert_eq!((made.resource, made.namespace.as_deref()), (Resource::EndpointSlices, Some("prod")));
-        assert_eq!(made.selector, "kubernetes.io/service-name=media");
-        let port = PortChoice::Number(7100);
-        let choice = Choice { port, family: IpFamily::Ipv6, not_ready: NotReady::Exclude };
-        assert_eq!((made.choice, made.refresh.to_string()), (choice, "1s".to_owned()));
-        assert_eq!((&made.token_file, &made.ca_file), (&None, &None));
+    fn addresses_are_parsed() {
+        let kubernetes =
+            parse("phalanx://media.prod:7100;discover=kubernetes;family=ipv6;not-ready=exclude;refresh=1s");
+        let kubernetes = kubernetes.unwrap();
+        assert_eq!(
+            (kubernetes.resource, kubernetes.namespace.as_deref()),
+            (Resource::EndpointSlices, Some("prod"))
+        );
+        assert_eq!(kubernetes.selector, "kubernetes.io/service-name=media");
+        let port = PortSelector::Number(7100);
+        let filter = EndpointFilter { port, family: IpFamily::Ipv6, not_ready: NotReady::Exclude };
+        assert_eq!((kubernetes.filter, kubernetes.refresh.to_string()), (filter, "1s".to_owned()));
+        assert_eq!((&kubernetes.token_file, &kubernetes.ca_file), (&None, &None));
 
-        let made = read(
+        let kubernetes = parse(
             "phalanx://;discover=kubernetes;selector=app=phalanx,tier in (a,b);port-name=link;namespace=x;\
              api=https://[::1]:6443;token-file=/t;ca-file=/c",
         );
-        let made = made.unwrap();
-        assert_eq!((made.resource, made.selector.as_str()), (Resource::Pods, "app=phalanx,tier in (a,b)"));
-        assert_eq!(made.server.as_deref(), Some("https://[::1]:6443"));
-        assert_eq!(made.choice.port, PortChoice::Name("link".to_owned()));
-        assert_eq!((made.token_file, made.namespace.as_deref()), (Some("/t".into()), Some("x")));
-        assert_eq!(made.ca_file, Some("/c".into()));
+        let kubernetes = kubernetes.unwrap();
+        assert_eq!(
+            (kubernetes.resource, kubernetes.selector.as_str()),
+            (Resource::Pods, "app=phalanx,tier in (a,b)")
+        );
+        assert_eq!(kubernetes.server.as_deref(), Some("https://[::1]:6443"));
+        assert_eq!(kubernetes.filter.port, PortSelector::Name("link".to_owned()));
+        assert_eq!((kubernetes.token_file, kubernetes.namespace.as_deref()), (Some("/t".into()), Some("x")));
+        assert_eq!(kubernetes.ca_file, Some("/c".into()));
     }
 
     #[test]
-    fn mistakes_are_named() {
-        for (text, part) in [
+    fn invalid_addresses_are_rejected_with_a_reason() {
+        for (text, expected) in [
             ("phalanx://;discover=kubernetes", "either"),
             ("phalanx://a;discover=kubernetes;selector=b=c", "either"),
             ("phalanx://;discover=kubernetes;selector=", "selector"),
@@ -145,8 +150,8 @@ mod tests {
             ("phalanx://a;discover=kubernetes;family=4", "ipv4"),
             ("phalanx://a;discover=kubernetes;refresh=never", "infinity"),
         ] {
-            let error = read(text).map(|_| ()).expect_err(text);
-            assert!(error.contains(part), "{text}: {error}");
+            let error = parse(text).map(|_| ()).expect_err(text);
+            assert!(error.contains(expected), "{text}: {error}");
         }
         let address: StrategyAddress = "phalanx://a;discover=kubernetes;insecure=yes".parse().unwrap();
         assert!(address.strategy().unwrap_err().to_string().contains("insecure"));

@@ -11,7 +11,7 @@ use super::objects::{Resource, Status};
 use super::setup::{Access, Token};
 use super::{Kubernetes, check_label, setup};
 use crate::DiscoverContext;
-use crate::http::{self, HttpError, quoted, transfer, whole_body};
+use crate::http::{self, HttpError, quoted, read_body, transfer};
 
 /// The maximum size of an error response from the API server.
 const STATUS_BYTES_MAX: usize = 64 << 10;
@@ -52,18 +52,18 @@ impl Resource {
 impl<'a> Api<'a> {
     /// Creates a client from the configuration files and environment variables. Does not contact the server.
     pub(super) fn open(strategy: &'a Kubernetes, context: &DiscoverContext) -> Result<Self, ApiError> {
-        let set_up = |error: HttpError| ApiError::SetUp(error.to_string());
+        let setup_error = |error: HttpError| ApiError::Setup(error.to_string());
         let Access { server, namespace, token, tls } = setup::access(strategy)?;
         let namespace = match strategy.namespace.clone().or(namespace) {
             Some(namespace) => namespace,
             None => setup::own_namespace()?,
         };
-        check_label("namespace", &namespace).map_err(|error| ApiError::SetUp(error.to_string()))?;
+        check_label("namespace", &namespace).map_err(|error| ApiError::Setup(error.to_string()))?;
         let resource = strategy.resource;
         let (path, plural) = (resource.path(), resource.as_str());
         let collection = Url::parse(&format!("{server}/{path}/namespaces/{namespace}/{plural}"))
-            .map_err(|error| ApiError::SetUp(error.to_string()))?;
-        let client = http::client(context, &tls).map_err(set_up)?;
+            .map_err(|error| ApiError::Setup(error.to_string()))?;
+        let client = http::client(context, &tls).map_err(setup_error)?;
         Ok(Self { strategy, client, server, token, namespace, collection })
     }
 
@@ -82,7 +82,7 @@ impl<'a> Api<'a> {
         if response.status() == StatusCode::OK {
             Ok(response)
         } else {
-            Err(self.refusal(verb, response).await)
+            Err(self.response_error(verb, response).await)
         }
     }
 
@@ -96,28 +96,29 @@ impl<'a> Api<'a> {
         if let Some(token) = self.token.read()? {
             request = request.bearer_auth(token);
         }
-        let answer = timeout(self.strategy.request_time_max, request.send()).await;
-        let answer = answer.map_err(|_| self.late())?;
-        answer.map_err(|error| ApiError::transfer(&self.server, transfer(error)))
+        let response = timeout(self.strategy.request_time_max, request.send()).await;
+        let response = response.map_err(|_| self.timeout_error())?;
+        response.map_err(|error| ApiError::transfer(&self.server, transfer(error)))
     }
 
     /// Reads a complete response body, within the request timeout.
     pub(super) async fn body(&self, mut response: Response, bytes_max: usize) -> Result<Vec<u8>, ApiError> {
-        let body = timeout(self.strategy.request_time_max, whole_body(&mut response, bytes_max)).await;
-        body.map_err(|_| self.late())?.map_err(|error| ApiError::transfer(&self.server, error))
+        let body = timeout(self.strategy.request_time_max, read_body(&mut response, bytes_max)).await;
+        body.map_err(|_| self.timeout_error())?.map_err(|error| ApiError::transfer(&self.server, error))
     }
 
-    fn late(&self) -> ApiError {
+    fn timeout_error(&self) -> ApiError {
         let seconds = self.strategy.request_time_max.as_secs_f32();
         ApiError::Unreachable { server: self.server.clone(), reason: format!("timed out after {seconds} s") }
     }
 
     /// Converts an error response from the API server into an `ApiError`.
-    async fn refusal(&self, verb: &'static str, response: Response) -> ApiError {
+    async fn response_error(&self, verb: &'static str, response: Response) -> ApiError {
         let status = response.status();
-        let asked = response.headers().get(RETRY_AFTER);
-        let asked =
-            asked.and_then(|seconds| seconds.to_str().ok()?.trim().parse().ok()).map(Duration::from_secs);
+        let retry_after = response.headers().get(RETRY_AFTER);
+        let retry_after = retry_after
+            .and_then(|seconds| seconds.to_str().ok()?.trim().parse().ok())
+            .map(Duration::from_secs);
         let body = self.body(response, STATUS_BYTES_MAX).await.unwrap_or_default();
         // Proxies respond with their own error pages, which are not worth quoting.
         let message =
@@ -137,7 +138,7 @@ impl<'a> Api<'a> {
                 message,
             },
             410 => ApiError::Gone,
-            status @ (429 | 503 | 504) => ApiError::Busy { status, asked, message },
+            status @ (429 | 503 | 504) => ApiError::Busy { status, retry_after, message },
             status => ApiError::Status { status, message },
         }
     }

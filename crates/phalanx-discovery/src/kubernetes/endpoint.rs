@@ -37,10 +37,10 @@ pub enum IpFamily {
 
 /// How to select the port to dial on a Pod.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) enum PortChoice {
+pub(super) enum PortSelector {
     /// The port named `phalanx`, or else the only declared port, or else the default port.
     #[default]
-    Usual,
+    Auto,
     /// The port with this name. Pods that have none are excluded.
     Name(String),
     /// This port number, whichever ports the Pod declares.
@@ -49,8 +49,8 @@ pub(super) enum PortChoice {
 
 /// The user's options for selecting Pod endpoints.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) struct Choice {
-    pub(super) port: PortChoice,
+pub(super) struct EndpointFilter {
+    pub(super) port: PortSelector,
     pub(super) family: IpFamily,
     pub(super) not_ready: NotReady,
 }
@@ -96,14 +96,14 @@ impl FromStr for IpFamily {
     }
 }
 
-impl PortChoice {
+impl PortSelector {
     /// Selects a port, given the names and numbers that an EndpointSlice or Pod declares.
-    pub(super) fn of(&self, declared: &[(String, u16)]) -> Option<u16> {
+    pub(super) fn select(&self, declared: &[(String, u16)]) -> Option<u16> {
         let named = |name: &str| declared.iter().find(|(known, _)| known == name).map(|(_, port)| *port);
         match self {
             Self::Number(port) => Some(*port),
             Self::Name(name) => named(name),
-            Self::Usual => Some(named(PORT_NAME).unwrap_or_else(|| {
+            Self::Auto => Some(named(PORT_NAME).unwrap_or_else(|| {
                 let first = declared.first().map(|(_, port)| *port);
                 // The same number for TCP and UDP counts as one port.
                 let only = first.filter(|first| declared.iter().all(|(_, port)| port == first));
@@ -113,7 +113,7 @@ impl PortChoice {
     }
 }
 
-impl Choice {
+impl EndpointFilter {
     /// Returns an endpoint for this address, unless the filter excludes it or it cannot be dialed.
     pub(super) fn endpoint(&self, ip: IpAddr, port: u16, rank: Rank) -> Option<Endpoint> {
         let family = match self.family {
@@ -130,12 +130,12 @@ impl Choice {
 
 impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let word = match self.rank {
+        let state = match self.rank {
             Rank::Ready => "ready",
             Rank::NotReady => "not ready",
             Rank::Terminating => "terminating",
         };
-        write!(f, "{} {word}", self.candidate.socket)
+        write!(f, "{} {state}", self.candidate.socket)
     }
 }
 
@@ -144,34 +144,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_port_is_the_wanted_one_or_the_usual_one() {
+    fn port_is_selected_by_number_name_or_default() {
         let declared = |ports: &[(&str, u16)]| -> Vec<(String, u16)> {
             ports.iter().map(|(name, port)| ((*name).to_owned(), *port)).collect()
         };
         let many = declared(&[("http", 80), ("phalanx", 7100), ("link", 7200)]);
-        assert_eq!(PortChoice::Usual.of(&many), Some(7100));
-        assert_eq!(PortChoice::Name("link".to_owned()).of(&many), Some(7200));
-        assert_eq!(PortChoice::Name("web".to_owned()).of(&many), None);
-        assert_eq!(PortChoice::Number(9).of(&many), Some(9));
-        assert_eq!(PortChoice::Usual.of(&declared(&[("tcp", 7300), ("udp", 7300)])), Some(7300));
-        assert_eq!(PortChoice::Usual.of(&declared(&[("a", 1), ("b", 2)])), Some(7000));
-        assert_eq!(PortChoice::Usual.of(&[]), Some(7000));
+        assert_eq!(PortSelector::Auto.select(&many), Some(7100));
+        assert_eq!(PortSelector::Name("link".to_owned()).select(&many), Some(7200));
+        assert_eq!(PortSelector::Name("web".to_owned()).select(&many), None);
+        assert_eq!(PortSelector::Number(9).select(&many), Some(9));
+        assert_eq!(PortSelector::Auto.select(&declared(&[("tcp", 7300), ("udp", 7300)])), Some(7300));
+        assert_eq!(PortSelector::Auto.select(&declared(&[("a", 1), ("b", 2)])), Some(7000));
+        assert_eq!(PortSelector::Auto.select(&[]), Some(7000));
     }
 
     #[test]
-    fn only_what_is_wanted_becomes_an_endpoint() {
-        let choice = |family, not_ready| Choice { family, not_ready, ..Choice::default() };
+    fn filter_excludes_unwanted_endpoints() {
+        let filter = |family, not_ready| EndpointFilter { family, not_ready, ..EndpointFilter::default() };
         let v4: IpAddr = "10.0.0.1".parse().unwrap();
         let v6: IpAddr = "fd00::1".parse().unwrap();
-        let all = choice(IpFamily::Any, NotReady::Include);
+        let all = filter(IpFamily::Any, NotReady::Include);
         assert!(all.endpoint(v6, 1, Rank::Terminating).is_some());
         assert!(all.endpoint(v4, 0, Rank::Ready).is_none());
         assert!(all.endpoint("0.0.0.0".parse().unwrap(), 1, Rank::Ready).is_none());
-        let some = choice(IpFamily::Ipv4, NotReady::Exclude);
+        let some = filter(IpFamily::Ipv4, NotReady::Exclude);
         assert!(some.endpoint(v4, 1, Rank::Ready).is_some());
         assert!(some.endpoint(v6, 1, Rank::Ready).is_none());
         assert!(some.endpoint(v4, 1, Rank::NotReady).is_none());
         assert!(some.endpoint(v4, 1, Rank::Terminating).is_none());
-        assert!(choice(IpFamily::Ipv6, NotReady::Include).endpoint(v4, 1, Rank::Ready).is_none());
+        assert!(filter(IpFamily::Ipv6, NotReady::Include).endpoint(v4, 1, Rank::Ready).is_none());
     }
 }

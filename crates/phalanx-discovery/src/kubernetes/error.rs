@@ -45,7 +45,7 @@ pub(super) enum ApiError {
         "{0}; outside a Kubernetes cluster, provide a kubeconfig, or give api, ca-file, token-file and \
          namespace"
     )]
-    SetUp(String),
+    Setup(String),
     #[error("no response from the Kubernetes API at {server}: {reason}")]
     Unreachable { server: String, reason: String },
     #[error(
@@ -71,18 +71,18 @@ pub(super) enum ApiError {
     )]
     Gone,
     #[error("the Kubernetes API is busy ({status}): {message}")]
-    Busy { status: u16, asked: Option<Duration>, message: String },
+    Busy { status: u16, retry_after: Option<Duration>, message: String },
     #[error("the Kubernetes API responded with status {status}: {message}")]
     Status { status: u16, message: String },
     #[error("invalid response from the Kubernetes API at {server}: {reason}; check the address")]
-    Garbled { server: String, reason: String },
+    InvalidResponse { server: String, reason: String },
 }
 
 impl ApiError {
     /// Returns the delay that the server requested with `Retry-After`, if any.
-    pub(super) fn asked(&self) -> Option<Duration> {
+    pub(super) fn retry_after(&self) -> Option<Duration> {
         match self {
-            Self::Busy { asked, .. } => *asked,
+            Self::Busy { retry_after, .. } => *retry_after,
             _ => None,
         }
     }
@@ -91,8 +91,8 @@ impl ApiError {
     pub(super) fn transfer(server: &str, error: HttpError) -> Self {
         let server = server.to_owned();
         match error {
-            HttpError::TooLong { .. } => Self::Garbled { server, reason: error.to_string() },
-            HttpError::File { .. } | HttpError::Client(_) => Self::SetUp(error.to_string()),
+            HttpError::TooLong { .. } => Self::InvalidResponse { server, reason: error.to_string() },
+            HttpError::File { .. } | HttpError::Client(_) => Self::Setup(error.to_string()),
             HttpError::Transfer(reason) if reason.contains("peer certificate") => Self::Unreachable {
                 server,
                 reason: format!("{reason}; the server's certificate cannot be verified with ca-file"),

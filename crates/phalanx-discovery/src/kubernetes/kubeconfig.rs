@@ -74,12 +74,12 @@ pub(super) fn access(files: &[(PathBuf, Vec<u8>)]) -> Result<Access, String> {
     let mut read = Vec::new();
     for (path, text) in files {
         // Report only the line number, because the parser's message may quote a secret.
-        let wrong = |error: serde_yaml_ng::Error| {
-            let place =
-                error.location().map(|place| format!(" at line {}", place.line())).unwrap_or_default();
-            format!("{} is not a valid kubeconfig{place}", path.display())
+        let invalid = |error: serde_yaml_ng::Error| {
+            let location =
+                error.location().map(|location| format!(" at line {}", location.line())).unwrap_or_default();
+            format!("{} is not a valid kubeconfig{location}", path.display())
         };
-        let configuration: Option<Configuration> = serde_yaml_ng::from_slice(text).map_err(wrong)?;
+        let configuration: Option<Configuration> = serde_yaml_ng::from_slice(text).map_err(invalid)?;
         read.push((path.as_path(), configuration.unwrap_or_default()));
     }
     let current =
@@ -89,7 +89,7 @@ pub(super) fn access(files: &[(PathBuf, Vec<u8>)]) -> Result<Access, String> {
     let (_, context) = find(&read, "context", current, |read| read.contexts.as_ref())?;
     let (cluster_file, cluster) = find(&read, "cluster", &context.cluster, |read| read.clusters.as_ref())?;
     let (user_file, user) = find(&read, "user", &context.user, |read| read.users.as_ref())?;
-    let mut access = reach(cluster, cluster_file)?;
+    let mut access = cluster_access(cluster, cluster_file)?;
     (access.token, access.tls.identity) = credential(user, &context.user, user_file)?;
     let namespace = context.namespace.clone().filter(|namespace| !namespace.is_empty());
     access.namespace = Some(namespace.unwrap_or_else(|| "default".to_owned()));
@@ -100,17 +100,19 @@ fn find<'a, T>(
     read: &'a [(&'a Path, Configuration)],
     what: &str,
     name: &str,
-    of: impl Fn(&'a Configuration) -> Option<&'a Vec<Named<T>>>,
+    section: impl Fn(&'a Configuration) -> Option<&'a Vec<Named<T>>>,
 ) -> Result<(&'a Path, &'a T), String> {
-    let mut all =
-        read.iter().flat_map(|(path, read)| of(read).into_iter().flatten().map(move |one| (*path, one)));
-    let found = all.find_map(|(path, one)| Some((path, one.value.as_ref().filter(|_| one.name == name)?)));
+    let mut all = read
+        .iter()
+        .flat_map(|(path, read)| section(read).into_iter().flatten().map(move |entry| (*path, entry)));
+    let found =
+        all.find_map(|(path, entry)| Some((path, entry.value.as_ref().filter(|_| entry.name == name)?)));
     found.ok_or_else(|| format!("the kubeconfig has no {what} {name:?}, which its current context refers to"))
 }
 
-fn reach(cluster: &Cluster, file: &Path) -> Result<Access, String> {
+fn cluster_access(cluster: &Cluster, file: &Path) -> Result<Access, String> {
     let given = |text: &Option<String>| text.as_ref().is_some_and(|text| !text.is_empty());
-    for (is_given, option, instead) in [
+    for (is_given, option, hint) in [
         (cluster.insecure_skip_tls_verify, "insecure-skip-tls-verify", "give api and ca-file"),
         (
             given(&cluster.tls_server_name),
@@ -120,7 +122,7 @@ fn reach(cluster: &Cluster, file: &Path) -> Result<Access, String> {
         (given(&cluster.proxy_url), "proxy-url", "give api with an address that is directly reachable"),
     ] {
         if is_given {
-            return Err(format!("{option} in the kubeconfig {} is not supported: {instead}", file.display()));
+            return Err(format!("{option} in the kubeconfig {} is not supported: {hint}", file.display()));
         }
     }
     let server = server(&cluster.server).map_err(|error| error.to_string())?;
@@ -136,20 +138,20 @@ fn credential(user: &User, name: &str, file: &Path) -> Result<Credential, String
     let key = pem(file, &user.client_key_data, &user.client_key)?;
     let identity = certificate.zip(key);
     let token = match (&user.token_file, &user.token) {
-        (Some(path), _) if !path.as_os_str().is_empty() => Token::File(beside(file, path)),
+        (Some(path), _) if !path.as_os_str().is_empty() => Token::File(resolve_path(file, path)),
         (_, Some(token)) if !token.is_empty() => Token::Text(token.clone()),
         _ if identity.is_some() => Token::None,
         _ => {
-            let way = match user {
+            let method = match user {
                 User { exec: Some(_), .. } => "an exec plugin",
                 User { auth_provider: Some(_), .. } => "an auth-provider",
                 User { username: Some(_), .. } => "a password",
                 _ => "no credentials",
             };
             Token::Unsupported(format!(
-                "the user {name:?} in the kubeconfig {} authenticates with {way}, but only a token or a \
-                 client certificate is supported: create a token for token-file with `kubectl create \
-                 token SERVICEACCOUNT`",
+                "the user {name:?} in the kubeconfig {} authenticates with {method}, but only a token \
+                 or a client certificate is supported: create a token for token-file with `kubectl \
+                 create token SERVICEACCOUNT`",
                 file.display()
             ))
         }
@@ -163,14 +165,14 @@ fn pem(file: &Path, data: &Option<String>, path: &Option<PathBuf>) -> Result<Opt
         let pem = STANDARD.decode(data.trim());
         let pem =
             pem.map_err(|_| format!("a certificate or key in {} is not valid base64", file.display()))?;
-        return Ok(Some(Pem::Within { file: file.to_owned(), pem }));
+        return Ok(Some(Pem::Embedded { file: file.to_owned(), pem }));
     }
-    Ok(path.as_ref().filter(|path| !path.as_os_str().is_empty()).map(|path| beside(file, path).into()))
+    Ok(path.as_ref().filter(|path| !path.as_os_str().is_empty()).map(|path| resolve_path(file, path).into()))
 }
 
 /// Resolves `path` relative to the directory of the kubeconfig `file`.
-fn beside(file: &Path, path: &Path) -> PathBuf {
-    file.parent().map_or_else(|| path.to_owned(), |folder| folder.join(path))
+fn resolve_path(file: &Path, path: &Path) -> PathBuf {
+    file.parent().map_or_else(|| path.to_owned(), |directory| directory.join(path))
 }
 
 #[cfg(test)]
@@ -191,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_put_together_as_kubectl_does() {
+    fn files_are_merged_like_kubectl() {
         let found = read(FIRST).unwrap();
         assert_eq!(
             (found.server.as_str(), found.namespace.as_deref()),
@@ -202,19 +204,24 @@ mod tests {
         let found = read(&FIRST.replace("current-context: prod", "current-context: by-file")).unwrap();
         assert!(matches!(found.token, Token::File(path) if path == Path::new("/t")));
         let (certificate, key) = found.tls.identity.unwrap();
-        assert_eq!(certificate, Pem::Within { file: "/etc/k/second".into(), pem: b"A".to_vec() });
+        assert_eq!(certificate, Pem::Embedded { file: "/etc/k/second".into(), pem: b"A".to_vec() });
         assert_eq!((key, found.namespace.as_deref()), (Pem::File("/etc/k/k".into()), Some("default")));
     }
 
     #[test]
-    fn what_is_not_supported_is_named_and_no_secret_is() {
-        let by = |user: &str| match read(&FIRST.replace("user: me,", &format!("user: {user},"))) {
+    fn unsupported_settings_are_reported_without_secrets() {
+        let error_for = |user: &str| match read(&FIRST.replace("user: me,", &format!("user: {user},"))) {
             Ok(Access { token: Token::Unsupported(why), .. }) | Err(why) => why,
             Ok(_) => "it is supported".to_owned(),
         };
-        assert!(by("aws").contains("an exec plugin") && by("aws").contains("kubectl create token"));
-        assert!(by("nobody").contains("no user \"nobody\"") && by("none").contains("no user \"none\""));
-        for (wrong, part) in [
+        assert!(
+            error_for("aws").contains("an exec plugin") && error_for("aws").contains("kubectl create token")
+        );
+        assert!(
+            error_for("nobody").contains("no user \"nobody\"")
+                && error_for("none").contains("no user \"none\"")
+        );
+        for (invalid, expected) in [
             (
                 "clusters: [{name: one, cluster: {server: 'https://a', insecure-skip-tls-verify: true}}]",
                 "ca-file",
@@ -227,15 +234,15 @@ mod tests {
             ),
             ("clusters: {secret-1: secret-1}", "/me/.kube/config is not a valid kubeconfig at line 4"),
         ] {
-            let error = read(&FIRST.replace("clusters: null", wrong)).map(|_| ()).unwrap_err();
-            assert!(error.contains(part) && !error.contains("secret-1"), "{error}");
+            let error = read(&FIRST.replace("clusters: null", invalid)).map(|_| ()).unwrap_err();
+            assert!(error.contains(expected) && !error.contains("secret-1"), "{error}");
         }
         assert!(access(&[("a".into(), Vec::new())]).map(|_| ()).unwrap_err().contains("use-context"));
     }
 
     proptest! {
         #[test]
-        fn any_text_is_one_or_refused(text: Vec<u8>, yaml in "([a-z-]{0,9}(: |\n|- )[\\[{&*a]?){0,9}") {
+        fn arbitrary_text_does_not_panic(text: Vec<u8>, yaml in "([a-z-]{0,9}(: |\n|- )[\\[{&*a]?){0,9}") {
             for text in [&text[..], yaml.as_bytes()] {
                 let _ = access(&[("a".into(), text.to_vec())]);
             }

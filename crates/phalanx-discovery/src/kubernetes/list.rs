@@ -38,7 +38,7 @@ const LIST_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// The endpoints of the listed Kubernetes objects, by object name, at one resource version.
 #[derive(Debug, Default)]
-pub(super) struct Listed {
+pub(super) struct Listing {
     items: BTreeMap<String, Vec<Endpoint>>,
     pub(super) version: String,
     /// The URL and label selector of the request, for the journal.
@@ -52,21 +52,21 @@ pub(super) async fn candidates(
     context: &DiscoverContext,
 ) -> Result<Candidates, ApiError> {
     let list = async { Api::open(strategy, context)?.list(context).await };
-    strategy.live.list(list, Listed::candidates).await
+    strategy.cache.list(list, Listing::candidates).await
 }
 
-impl Listed {
+impl Listing {
     /// Inserts or replaces an object's endpoints. Returns `false` if a size limit caused any to be dropped.
     pub(super) fn put(&mut self, name: String, mut endpoints: Vec<Endpoint>) -> bool {
         self.items.remove(&name);
         let kept: usize = self.items.values().map(Vec::len).sum();
         endpoints.sort_by_key(|endpoint| endpoint.rank);
-        let has_room = self.items.len() < ITEMS_MAX && kept + endpoints.len() <= ENDPOINTS_MAX;
+        let fits = self.items.len() < ITEMS_MAX && kept + endpoints.len() <= ENDPOINTS_MAX;
         endpoints.truncate(ENDPOINTS_MAX - kept);
         if self.items.len() < ITEMS_MAX {
             self.items.insert(name, endpoints);
         }
-        has_room
+        fits
     }
 
     /// Removes an object and its endpoints from the listing.
@@ -89,37 +89,37 @@ impl Listed {
 
 impl Api<'_> {
     /// Fetches all pages of the list within `LIST_TIME_MAX`.
-    pub(super) async fn list(&self, context: &DiscoverContext) -> Result<Listed, ApiError> {
-        let listed = timeout(LIST_TIME_MAX, self.list_pages(context)).await;
-        listed.unwrap_or_else(|_| {
+    pub(super) async fn list(&self, context: &DiscoverContext) -> Result<Listing, ApiError> {
+        let listing = timeout(LIST_TIME_MAX, self.list_pages(context)).await;
+        listing.unwrap_or_else(|_| {
             let reason = format!("the list was still incomplete after {} s", LIST_TIME_MAX.as_secs());
             Err(ApiError::Unreachable { server: self.server.clone(), reason })
         })
     }
 
-    async fn list_pages(&self, context: &DiscoverContext) -> Result<Listed, ApiError> {
-        let empty = || Listed { name: self.name(), server: self.server.clone(), ..Listed::default() };
-        let mut listed = empty();
+    async fn list_pages(&self, context: &DiscoverContext) -> Result<Listing, ApiError> {
+        let empty = || Listing { name: self.name(), server: self.server.clone(), ..Listing::default() };
+        let mut listing = empty();
         let (mut next, mut restarts): (Option<String>, _) = (None, 0);
         for _ in 0..PAGES_MAX {
             let page = self.page(context, next.as_deref()).await;
             let page = match page {
                 Err(ApiError::Gone) if next.is_some() && restarts < RESTARTS_MAX => {
                     restarts += 1;
-                    (listed, next) = (empty(), None);
+                    (listing, next) = (empty(), None);
                     continue;
                 }
                 page => page?,
             };
-            if listed.version.is_empty() {
-                listed.version = page.version;
+            if listing.version.is_empty() {
+                listing.version = page.version;
             }
-            let mut has_room = true;
+            let mut fits = true;
             for item in page.items {
-                has_room &= listed.put(item.name, item.endpoints);
+                fits &= listing.put(item.name, item.endpoints);
             }
             next = page.next;
-            if next.is_none() || !has_room {
+            if next.is_none() || !fits {
                 break;
             }
         }
@@ -128,7 +128,7 @@ impl Api<'_> {
                 warn!(list = %self.name(), "too many Kubernetes objects match, so some nodes may not be found; narrow the selector");
             });
         }
-        Ok(listed)
+        Ok(listing)
     }
 
     /// Fetches one page and records the attempt in the journal.
@@ -149,8 +149,11 @@ impl Api<'_> {
         let mut query = vec![("limit", PAGE_ITEMS)];
         query.extend(next.map(|next| ("continue", next)));
         let body = self.body(self.get("list", &query).await?, PAGE_BYTES_MAX).await?;
-        let page = self.strategy.resource.page(&body, &self.strategy.choice);
-        page.map_err(|error| ApiError::Garbled { server: self.server.clone(), reason: error.to_string() })
+        let page = self.strategy.resource.page(&body, &self.strategy.filter);
+        page.map_err(|error| ApiError::InvalidResponse {
+            server: self.server.clone(),
+            reason: error.to_string(),
+        })
     }
 }
 
@@ -163,40 +166,43 @@ fn lines<'a>(items: impl Iterator<Item = (&'a String, &'a [Endpoint])>) -> Vec<S
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kubernetes::endpoint::{Choice, Rank};
+    use crate::kubernetes::endpoint::{EndpointFilter, Rank};
 
     fn endpoint(last: u16, rank: Rank) -> Endpoint {
         let ip = std::net::Ipv4Addr::from(0x0a00_0000 + u32::from(last));
-        Choice::default().endpoint(ip.into(), 7000, rank).expect("the default filter accepts every endpoint")
+        EndpointFilter::default()
+            .endpoint(ip.into(), 7000, rank)
+            .expect("the default filter accepts every endpoint")
     }
 
     #[test]
-    fn candidates_are_the_best_first_and_none_twice() {
-        let mut listed = Listed::default();
-        listed.put("b".to_owned(), vec![endpoint(3, Rank::Ready), endpoint(1, Rank::Terminating)]);
-        listed.put("a".to_owned(), vec![endpoint(2, Rank::NotReady), endpoint(3, Rank::NotReady)]);
-        listed.put("c".to_owned(), vec![endpoint(4, Rank::Ready)]);
-        let sockets = |listed: &Listed| -> Vec<String> {
-            listed.candidates().iter().map(|found| found.socket.ip().to_string()).collect()
+    fn candidates_are_sorted_by_rank_and_deduplicated() {
+        let mut listing = Listing::default();
+        listing.put("b".to_owned(), vec![endpoint(3, Rank::Ready), endpoint(1, Rank::Terminating)]);
+        listing.put("a".to_owned(), vec![endpoint(2, Rank::NotReady), endpoint(3, Rank::NotReady)]);
+        listing.put("c".to_owned(), vec![endpoint(4, Rank::Ready)]);
+        let sockets = |listing: &Listing| -> Vec<String> {
+            listing.candidates().iter().map(|found| found.socket.ip().to_string()).collect()
         };
-        assert_eq!(sockets(&listed), ["10.0.0.3", "10.0.0.4", "10.0.0.2", "10.0.0.1"]);
-        listed.put("b".to_owned(), vec![]);
-        listed.remove("c");
-        assert_eq!(sockets(&listed), ["10.0.0.2", "10.0.0.3"]);
+        assert_eq!(sockets(&listing), ["10.0.0.3", "10.0.0.4", "10.0.0.2", "10.0.0.1"]);
+        listing.put("b".to_owned(), vec![]);
+        listing.remove("c");
+        assert_eq!(sockets(&listing), ["10.0.0.2", "10.0.0.3"]);
     }
 
     #[test]
-    fn what_is_kept_is_capped() {
-        let mut listed = Listed::default();
+    fn listing_size_is_capped() {
+        let mut listing = Listing::default();
         let many =
             |from: u16| (from..from + 1_000).map(|last| endpoint(last, Rank::Ready)).collect::<Vec<_>>();
-        let room: Vec<bool> = (0..6).map(|at| listed.put(format!("slice-{at}"), many(at * 1_000))).collect();
-        assert_eq!(room, [true, true, true, true, false, false]);
-        assert_eq!(listed.items.values().map(Vec::len).sum::<usize>(), ENDPOINTS_MAX);
-        let mut listed = Listed::default();
-        assert!((0..ITEMS_MAX).all(|at| listed.put(format!("{at}"), vec![])));
-        assert!(!listed.put("more".to_owned(), vec![]));
-        assert!(listed.put("7".to_owned(), vec![endpoint(1, Rank::Ready)]));
-        assert_eq!(listed.items.len(), ITEMS_MAX);
+        let fitted: Vec<bool> =
+            (0..6).map(|at| listing.put(format!("slice-{at}"), many(at * 1_000))).collect();
+        assert_eq!(fitted, [true, true, true, true, false, false]);
+        assert_eq!(listing.items.values().map(Vec::len).sum::<usize>(), ENDPOINTS_MAX);
+        let mut listing = Listing::default();
+        assert!((0..ITEMS_MAX).all(|at| listing.put(format!("{at}"), vec![])));
+        assert!(!listing.put("more".to_owned(), vec![]));
+        assert!(listing.put("7".to_owned(), vec![endpoint(1, Rank::Ready)]));
+        assert_eq!(listing.items.len(), ITEMS_MAX);
     }
 }

@@ -18,11 +18,11 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, Once, PoisonError};
 use std::time::Duration;
 
-use crate::http::{Live, Outage};
-use crate::odd_lines::OddLines;
+use crate::http::{Outage, WatchCache};
+use crate::invalid_lines::InvalidLineLog;
 use crate::{Candidate, Candidates, Discover, DiscoverContext, DiscoverError, Refresh};
-use endpoint::{Choice, PortChoice};
-use list::Listed;
+use endpoint::{EndpointFilter, PortSelector};
+use list::Listing;
 use objects::Resource;
 
 pub(crate) use address::from_address;
@@ -30,7 +30,7 @@ pub use endpoint::{IpFamily, NotReady};
 pub use error::KubernetesError;
 
 /// The directory in which Kubernetes mounts a Pod's service account credentials.
-const ACCOUNT_FOLDER: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+const SERVICE_ACCOUNT_DIRECTORY: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
 /// The maximum length of a label selector, in bytes.
 const SELECTOR_BYTES_MAX: usize = 1_024;
@@ -84,13 +84,13 @@ pub struct Kubernetes {
     token_file: Option<PathBuf>,
     ca_file: Option<PathBuf>,
     /// The invalid CA certificates that have already been logged.
-    odd: Arc<OddLines>,
-    choice: Choice,
+    invalid_certificates: Arc<InvalidLineLog>,
+    filter: EndpointFilter,
     request_time_max: Duration,
     refresh: Refresh,
     /// The last lookup result, kept so that no change is missed between a lookup and the next watch.
-    known: Mutex<Option<BTreeSet<Candidate>>>,
-    live: Live<Listed>,
+    last_seen: Mutex<Option<BTreeSet<Candidate>>>,
+    cache: WatchCache<Listing>,
     outage: Outage,
     /// Ensures that the warning about too many objects is logged only once.
     too_many: Once,
@@ -125,12 +125,12 @@ impl Kubernetes {
             server: None,
             token_file: None,
             ca_file: None,
-            odd: Arc::default(),
-            choice: Choice::default(),
+            invalid_certificates: Arc::default(),
+            filter: EndpointFilter::default(),
             request_time_max: REQUEST_TIME_MAX,
             refresh: Refresh::default(),
-            known: Mutex::new(None),
-            live: Live::default(),
+            last_seen: Mutex::new(None),
+            cache: WatchCache::default(),
             outage: Outage::default(),
             too_many: Once::new(),
         }
@@ -169,28 +169,28 @@ impl Kubernetes {
     /// port, or else 7000.
     #[must_use]
     pub fn port(mut self, port: u16) -> Self {
-        self.choice.port = PortChoice::Number(port);
+        self.filter.port = PortSelector::Number(port);
         self
     }
 
     /// Selects the port to dial by name. Pods that have no port with this name are excluded.
     #[must_use]
     pub fn port_name(mut self, name: impl Into<String>) -> Self {
-        self.choice.port = PortChoice::Name(name.into());
+        self.filter.port = PortSelector::Name(name.into());
         self
     }
 
     /// Sets whether Pods that are not ready are candidates. They are included by default.
     #[must_use]
     pub fn not_ready(mut self, not_ready: NotReady) -> Self {
-        self.choice.not_ready = not_ready;
+        self.filter.not_ready = not_ready;
         self
     }
 
     /// Restricts candidates to one IP address family. Both are used by default.
     #[must_use]
     pub fn family(mut self, family: IpFamily) -> Self {
-        self.choice.family = family;
+        self.filter.family = family;
         self
     }
 
@@ -208,24 +208,24 @@ impl Kubernetes {
 
     /// Stores the current candidates and returns whether they differ from the previous set. The first result
     /// and a different order do not count as changes.
-    fn is_new(&self, now: &Candidates) -> bool {
+    fn has_changed(&self, now: &Candidates) -> bool {
         let now: BTreeSet<_> = now.iter().cloned().collect();
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_new = known.as_ref().is_some_and(|known| *known != now);
-        if is_new || known.is_none() {
-            *known = Some(now);
+        let mut last_seen = self.last_seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let has_changed = last_seen.as_ref().is_some_and(|last_seen| *last_seen != now);
+        if has_changed || last_seen.is_none() {
+            *last_seen = Some(now);
         }
-        is_new
+        has_changed
     }
 }
 
 impl Discover for Kubernetes {
     async fn find(&self, context: &DiscoverContext) -> Result<Candidates, DiscoverError> {
-        let found = match watch::watched(self, context) {
+        let found = match watch::cached_candidates(self, context) {
             Some(found) => found,
             None => list::candidates(self, context).await.map_err(DiscoverError::other)?,
         };
-        self.is_new(&found);
+        self.has_changed(&found);
         Ok(found)
     }
 

@@ -10,24 +10,24 @@ use tracing::debug;
 
 use crate::ClusterScope;
 
-use super::ether::Ether;
-use super::hearing::{HeardNode, Hearing, Ignored, Reaction};
+use super::node_table::{DiscoveredNode, Ignored, NodeTable, Reaction};
 use super::options::Options;
-use super::packet::Question;
-use super::speaking::Speaking;
+use super::packet::Query;
+use super::schedule::Schedule;
+use super::sockets::Sockets;
 
 /// How often to check for added or removed interfaces, so that a newly connected cable is noticed quickly.
-const REFRESH_PAUSE: Duration = Duration::from_secs(2);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The minimum time between multicast queries, however many lookups request one.
-const ASK_PAUSE: Duration = Duration::from_millis(250);
+const QUERY_INTERVAL_MIN: Duration = Duration::from_millis(250);
 
 /// The minimum time between log messages about ignored packets.
-const LOG_PAUSE: Duration = Duration::from_secs(10);
+const LOG_INTERVAL_MIN: Duration = Duration::from_secs(10);
 
 /// The packets for one node's announcement, which are signed once and sent repeatedly.
 #[derive(Debug)]
-pub(super) struct Announced {
+pub(super) struct SignedAnnouncement {
     pub(super) revision: u64,
     pub(super) boot: Boot,
     /// The beacon packets, one signed with each of the cluster's secrets.
@@ -36,14 +36,14 @@ pub(super) struct Announced {
 }
 
 /// The active announcements, keyed by their unique revision.
-pub(super) type AnnouncedMap = BTreeMap<u64, Arc<Announced>>;
+pub(super) type Announcements = BTreeMap<u64, Arc<SignedAnnouncement>>;
 
 /// The driver's view of the discovered nodes, published for lookups.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Snapshot {
-    pub(super) nodes: Vec<HeardNode>,
+    pub(super) nodes: Vec<DiscoveredNode>,
     /// A counter that increases whenever a node appears or announces something new.
-    pub(super) news: u64,
+    pub(super) change_count: u64,
     pub(super) ignored: Ignored,
     /// The groups and interfaces in use, formatted for the journal.
     pub(super) names: String,
@@ -54,26 +54,26 @@ pub(super) struct Snapshot {
 pub(super) struct Driver {
     options: Options,
     entropy: Arc<dyn Entropy>,
-    question: Option<Vec<u8>>,
-    ether: Ether,
-    hearing: Hearing,
-    speaking: Speaking,
-    announced: watch::Receiver<Arc<AnnouncedMap>>,
-    said: Arc<AnnouncedMap>,
-    wanted: Arc<Notify>,
+    query: Option<Vec<u8>>,
+    sockets: Sockets,
+    table: NodeTable,
+    schedule: Schedule,
+    announced: watch::Receiver<Arc<Announcements>>,
+    active: Arc<Announcements>,
+    query_trigger: Arc<Notify>,
     snapshot: watch::Sender<Snapshot>,
     refreshed: Instant,
-    asked: Option<Instant>,
+    last_query: Option<Instant>,
     logged: (Instant, Ignored),
     /// The error from the last attempt to send a packet, if it failed.
-    unsent: Option<String>,
+    send_error: Option<String>,
 }
 
 /// An event that wakes the multicast driver task.
 enum Event {
     Ended,
-    Announced,
-    Wanted,
+    AnnouncementsChanged,
+    QueryRequested,
     Timeout,
     Packet(Reaction),
 }
@@ -88,31 +88,31 @@ impl Driver {
         options: Options,
         scope: ClusterScope,
         entropy: Arc<dyn Entropy>,
-        ether: Ether,
-        announced: watch::Receiver<Arc<AnnouncedMap>>,
+        sockets: Sockets,
+        announced: watch::Receiver<Arc<Announcements>>,
     ) -> Self {
         let now = now();
         Self {
-            question: Question::packet(&scope.id).filter(|_| options.mode.listens()),
-            speaking: Speaking::new(options.interval),
-            snapshot: watch::Sender::new(Snapshot { names: ether.names(), ..Snapshot::default() }),
-            hearing: Hearing::new(scope),
-            wanted: Arc::default(),
-            said: Arc::default(),
+            query: Query::packet(&scope.id).filter(|_| options.mode.listens()),
+            schedule: Schedule::new(options.interval),
+            snapshot: watch::Sender::new(Snapshot { names: sockets.names(), ..Snapshot::default() }),
+            table: NodeTable::new(scope),
+            query_trigger: Arc::default(),
+            active: Arc::default(),
             refreshed: now,
-            asked: None,
+            last_query: None,
             logged: (now, Ignored::default()),
-            unsent: None,
+            send_error: None,
             options,
             entropy,
-            ether,
+            sockets,
             announced,
         }
     }
 
     /// Returns the handle with which a lookup makes the driver send a query.
-    pub(super) fn wanted(&self) -> Arc<Notify> {
-        self.wanted.clone()
+    pub(super) fn query_trigger(&self) -> Arc<Notify> {
+        self.query_trigger.clone()
     }
 
     /// Subscribes to snapshots of the discovered nodes.
@@ -125,74 +125,76 @@ impl Driver {
         self.announced.mark_changed();
         loop {
             match self.next_event().await {
-                Event::Ended => return self.set_said(Arc::default()),
-                Event::Announced => {
+                Event::Ended => return self.set_active(Arc::default()),
+                Event::AnnouncementsChanged => {
                     let announced = self.announced.borrow_and_update().clone();
-                    self.set_said(announced);
+                    self.set_active(announced);
                 }
-                Event::Wanted => self.ask(),
+                Event::QueryRequested => self.send_query(),
                 Event::Timeout => self.handle_timeout(),
                 Event::Packet(Reaction::Nothing) => {}
-                Event::Packet(Reaction::Asked) => self.speaking.handle_question(now(), self.entropy.as_ref()),
+                Event::Packet(Reaction::Queried) => self.schedule.handle_query(now(), self.entropy.as_ref()),
                 Event::Packet(Reaction::Changed) => self.publish(),
             }
         }
     }
 
     async fn next_event(&mut self) -> Event {
-        let timeouts = [self.speaking.poll_timeout(), self.hearing.poll_timeout()];
-        let timeout = timeouts.into_iter().flatten().fold(self.refreshed + REFRESH_PAUSE, Instant::min);
+        let timeouts = [self.schedule.poll_timeout(), self.table.poll_timeout()];
+        let timeout = timeouts.into_iter().flatten().fold(self.refreshed + REFRESH_INTERVAL, Instant::min);
         // Packets have the lowest priority, so that a flood cannot stop this node from sending beacons.
         tokio::select! {
             biased;
-            changed = self.announced.changed() => if changed.is_ok() { Event::Announced } else { Event::Ended },
-            () = self.wanted.notified() => Event::Wanted,
+            changed = self.announced.changed() => if changed.is_ok() { Event::AnnouncementsChanged } else { Event::Ended },
+            () = self.query_trigger.notified() => Event::QueryRequested,
             () = tokio::time::sleep_until(timeout.into()) => Event::Timeout,
-            (interface, packet) = self.ether.receive() =>
-                Event::Packet(self.hearing.handle_packet(now(), interface, packet)),
+            (interface, packet) = self.sockets.receive() =>
+                Event::Packet(self.table.handle_packet(now(), interface, packet)),
         }
     }
 
     /// Replaces the active announcements, and sends farewell beacons for those that were withdrawn.
-    fn set_said(&mut self, announced: Arc<AnnouncedMap>) {
-        let gone = self.said.iter().filter(|(revision, _)| !announced.contains_key(revision));
+    fn set_active(&mut self, announced: Arc<Announcements>) {
+        let gone = self.active.iter().filter(|(revision, _)| !announced.contains_key(revision));
         for farewell in gone.flat_map(|(_, gone)| &gone.farewells) {
             // A peer that misses the farewell expires the node a little later.
-            let _ = self.ether.send(farewell);
+            let _ = self.sockets.send(farewell);
         }
-        if announced.keys().any(|revision| !self.said.contains_key(revision)) {
-            self.speaking.begin(now());
+        if announced.keys().any(|revision| !self.active.contains_key(revision)) {
+            self.schedule.begin(now());
         }
         if announced.is_empty() {
-            self.speaking.end();
+            self.schedule.end();
         }
-        self.hearing.set_own(announced.values().map(|announced| announced.boot.clone()).collect());
-        self.said = announced;
+        self.table.set_own(announced.values().map(|announced| announced.boot.clone()).collect());
+        self.active = announced;
         self.publish();
     }
 
-    fn ask(&mut self) {
+    fn send_query(&mut self) {
         let now = now();
-        if self.asked.is_none_or(|asked| now.saturating_duration_since(asked) >= ASK_PAUSE)
-            && let Some(question) = &self.question
+        if self
+            .last_query
+            .is_none_or(|last_query| now.saturating_duration_since(last_query) >= QUERY_INTERVAL_MIN)
+            && let Some(query) = &self.query
         {
-            self.asked = Some(now);
-            self.unsent = self.ether.send(question).err().map(|error| error.to_string());
-            self.tell();
+            self.last_query = Some(now);
+            self.send_error = self.sockets.send(query).err().map(|error| error.to_string());
+            self.update_diagnostics();
         }
     }
 
     fn handle_timeout(&mut self) {
         let now = now();
-        if self.speaking.handle_timeout(now, self.entropy.as_ref()) {
-            let mut beacons = self.said.values().flat_map(|said| &said.beacons);
-            let sent: Result<(), _> = beacons.try_for_each(|beacon| self.ether.send(beacon));
-            self.unsent = sent.err().map(|error| error.to_string());
+        if self.schedule.handle_timeout(now, self.entropy.as_ref()) {
+            let mut beacons = self.active.values().flat_map(|announcement| &announcement.beacons);
+            let sent: Result<(), _> = beacons.try_for_each(|beacon| self.sockets.send(beacon));
+            self.send_error = sent.err().map(|error| error.to_string());
         }
-        if self.hearing.handle_timeout(now) {
+        if self.table.handle_timeout(now) {
             self.publish();
         }
-        if now.saturating_duration_since(self.refreshed) >= REFRESH_PAUSE {
+        if now.saturating_duration_since(self.refreshed) >= REFRESH_INTERVAL {
             self.refreshed = now;
             self.refresh();
         }
@@ -200,25 +202,25 @@ impl Driver {
 
     /// Checks for added or removed interfaces. If there is a new one, restarts the beacon schedule.
     fn refresh(&mut self) {
-        let refreshed = self.ether.refresh(&self.options);
-        if matches!(refreshed, Ok(true)) && !self.said.is_empty() {
-            self.speaking.begin(now());
+        let refreshed = self.sockets.refresh(&self.options);
+        if matches!(refreshed, Ok(true)) && !self.active.is_empty() {
+            self.schedule.begin(now());
         }
         if let Err(error) = refreshed {
-            self.unsent = Some(error.to_string());
+            self.send_error = Some(error.to_string());
         }
-        self.tell();
-        let ignored = self.hearing.ignored();
+        self.update_diagnostics();
+        let ignored = self.table.ignored();
         let (logged, before) = self.logged;
-        if ignored != before && self.refreshed.saturating_duration_since(logged) >= LOG_PAUSE {
+        if ignored != before && self.refreshed.saturating_duration_since(logged) >= LOG_INTERVAL_MIN {
             debug!(packets = %ignored.summary(), "ignored some multicast packets");
             self.logged = (self.refreshed, ignored);
         }
     }
 
     /// Updates the snapshot's diagnostics without waking its subscribers.
-    fn tell(&self) {
-        let (names, failure, ignored) = (self.ether.names(), self.unsent.clone(), self.hearing.ignored());
+    fn update_diagnostics(&self) {
+        let (names, failure, ignored) = (self.sockets.names(), self.send_error.clone(), self.table.ignored());
         self.snapshot.send_if_modified(|snapshot| {
             (snapshot.names, snapshot.failure, snapshot.ignored) = (names, failure, ignored);
             false
@@ -227,10 +229,10 @@ impl Driver {
 
     /// Publishes the discovered nodes to the snapshot and wakes its subscribers.
     fn publish(&self) {
-        let (nodes, news, ignored) =
-            (self.hearing.nodes().cloned().collect(), self.hearing.news(), self.hearing.ignored());
+        let (nodes, change_count, ignored) =
+            (self.table.nodes().cloned().collect(), self.table.change_count(), self.table.ignored());
         self.snapshot.send_modify(|snapshot| {
-            (snapshot.nodes, snapshot.news, snapshot.ignored) = (nodes, news, ignored);
+            (snapshot.nodes, snapshot.change_count, snapshot.ignored) = (nodes, change_count, ignored);
         });
     }
 }

@@ -1,6 +1,6 @@
 //! Errors of the multicast strategy.
 
-use super::announcing::ANNOUNCED_MAX;
+use super::announcement::ANNOUNCED_MAX;
 use super::options::GroupError;
 
 /// An error that prevents a multicast lookup or announcement.

@@ -19,18 +19,18 @@ const UNUSABLE_FLAGS: u32 = 0x40 | 0x08;
 /// The identifier of an interface for one address family, as passed to the kernel: an index or an IPv4
 /// address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Way {
+pub(super) enum InterfaceId {
     V4(u32),
-    V4At(Ipv4Addr),
+    V4Address(Ipv4Addr),
     V6(u32),
 }
 
-impl Way {
+impl InterfaceId {
     /// Returns the interface's index, or 0 if it is identified by its address.
     pub(super) fn index(self) -> u32 {
         match self {
             Self::V4(index) | Self::V6(index) => index,
-            Self::V4At(_) => 0,
+            Self::V4Address(_) => 0,
         }
     }
 
@@ -47,8 +47,8 @@ pub(super) enum InterfaceError {
          in interface=10.0.0.1"
     )]
     Unlisted(String),
-    #[error("no interface {wanted:?} is up and supports multicast; available: {there}")]
-    Unknown { wanted: String, there: String },
+    #[error("no interface {wanted:?} is up and supports multicast; available: {available}")]
+    Unknown { wanted: String, available: String },
     #[error("no network interface is up and supports multicast")]
     None,
 }
@@ -77,14 +77,14 @@ impl Interfaces {
         let mut found = Self::default();
         // Skip the header line and the indented lines, which list groups.
         for line in igmp.lines().filter(|line| line.starts_with(|c: char| c.is_ascii_digit())) {
-            let mut words = line.split_whitespace();
-            if let (Some(Ok(index)), Some(name)) = (words.next().map(str::parse), words.next()) {
+            let mut fields = line.split_whitespace();
+            if let (Some(Ok(index)), Some(name)) = (fields.next().map(str::parse), fields.next()) {
                 found.v4.insert(index, name.trim_end_matches(':').to_owned());
             }
         }
         for line in if_inet6.lines() {
-            let words: Vec<_> = line.split_whitespace().collect();
-            let [address, index, _, _, flags, name] = words[..] else { continue };
+            let fields: Vec<_> = line.split_whitespace().collect();
+            let [address, index, _, _, flags, name] = fields[..] else { continue };
             let number = |text| u32::from_str_radix(text, 16).ok();
             let address = u128::from_str_radix(address, 16).ok();
             let (Some(address), Some(index), Some(flags)) = (address, number(index), number(flags)) else {
@@ -100,43 +100,43 @@ impl Interfaces {
 
     /// Returns the IDs of the `wanted` interfaces, each given by name or IP address. If `wanted` is empty,
     /// returns all except loopback, or loopback if there is no other.
-    pub(super) fn ways(&self, wanted: &[String]) -> Result<Vec<Way>, InterfaceError> {
-        let mut ways = Vec::new();
+    pub(super) fn selected(&self, wanted: &[String]) -> Result<Vec<InterfaceId>, InterfaceError> {
+        let mut selected = Vec::new();
         for wanted in wanted {
-            let found = self.ways_of(wanted);
+            let found = self.find(wanted);
             if found.is_empty() {
                 return Err(InterfaceError::Unknown {
                     wanted: wanted.clone(),
-                    there: self.names().join(", "),
+                    available: self.names().join(", "),
                 });
             }
-            ways.extend(found);
+            selected.extend(found);
         }
         if wanted.is_empty() {
-            ways = self.ways_where(|name| name != LOOPBACK);
-            if ways.is_empty() {
-                ways = self.ways_where(|name| name == LOOPBACK);
+            selected = self.matching(|name| name != LOOPBACK);
+            if selected.is_empty() {
+                selected = self.matching(|name| name == LOOPBACK);
             }
         }
-        if ways.is_empty() { Err(InterfaceError::None) } else { Ok(ways) }
+        if selected.is_empty() { Err(InterfaceError::None) } else { Ok(selected) }
     }
 
-    fn ways_of(&self, wanted: &str) -> Vec<Way> {
+    fn find(&self, wanted: &str) -> Vec<InterfaceId> {
         match wanted.parse() {
-            Ok(IpAddr::V4(ip)) => vec![Way::V4At(ip)],
+            Ok(IpAddr::V4(ip)) => vec![InterfaceId::V4Address(ip)],
             Ok(IpAddr::V6(ip)) => {
-                self.v6_addresses.get(&ip).map(|index| Way::V6(*index)).into_iter().collect()
+                self.v6_addresses.get(&ip).map(|index| InterfaceId::V6(*index)).into_iter().collect()
             }
-            Err(_) => self.ways_where(|name| name == wanted),
+            Err(_) => self.matching(|name| name == wanted),
         }
     }
 
-    fn ways_where(&self, is_wanted: impl Fn(&str) -> bool) -> Vec<Way> {
-        let of = |list: &BTreeMap<u32, String>, way: fn(u32) -> Way| {
+    fn matching(&self, is_wanted: impl Fn(&str) -> bool) -> Vec<InterfaceId> {
+        let collect = |list: &BTreeMap<u32, String>, id: fn(u32) -> InterfaceId| {
             let wanted = list.iter().filter(|(_, name)| is_wanted(name)).take(INTERFACES_MAX);
-            wanted.map(|(index, _)| way(*index)).collect::<Vec<_>>()
+            wanted.map(|(index, _)| id(*index)).collect::<Vec<_>>()
         };
-        [of(&self.v4, Way::V4), of(&self.v6, Way::V6)].concat()
+        [collect(&self.v4, InterfaceId::V4), collect(&self.v6, InterfaceId::V6)].concat()
     }
 
     fn names(&self) -> Vec<String> {
@@ -147,13 +147,13 @@ impl Interfaces {
     }
 
     /// Returns the interface's name for messages, falling back to its address or index.
-    pub(super) fn name(&self, way: Way) -> String {
-        let known = match way {
-            Way::V4At(ip) => return ip.to_string(),
-            Way::V4(index) => self.v4.get(&index),
-            Way::V6(index) => self.v6.get(&index),
+    pub(super) fn name(&self, id: InterfaceId) -> String {
+        let known = match id {
+            InterfaceId::V4Address(ip) => return ip.to_string(),
+            InterfaceId::V4(index) => self.v4.get(&index),
+            InterfaceId::V6(index) => self.v6.get(&index),
         };
-        known.cloned().unwrap_or_else(|| way.index().to_string())
+        known.cloned().unwrap_or_else(|| id.index().to_string())
     }
 }
 
@@ -169,35 +169,38 @@ mod tests {
         fd000000000000000000000000000002 04 40 00 80     enp0s31f6123\n\
         fe80000000000000000000000000000a 05 40 20 c0     eth1\n";
 
-    fn ways(wanted: &[&str]) -> Result<Vec<Way>, InterfaceError> {
+    fn select(wanted: &[&str]) -> Result<Vec<InterfaceId>, InterfaceError> {
         let wanted: Vec<_> = wanted.iter().map(ToString::to_string).collect();
-        Interfaces::parse(IGMP, IF_INET6).ways(&wanted)
+        Interfaces::parse(IGMP, IF_INET6).selected(&wanted)
     }
 
     #[test]
-    fn interfaces_are_chosen_by_name_by_address_and_by_themselves() {
-        assert_eq!(ways(&[]), Ok(vec![Way::V4(4), Way::V6(4)]));
-        assert_eq!(ways(&["lo"]), Ok(vec![Way::V4(1), Way::V6(1)]));
-        assert_eq!(ways(&["10.0.0.1", "fd00::2"]), Ok(vec![Way::V4At([10, 0, 0, 1].into()), Way::V6(4)]));
-        assert_eq!(Interfaces::parse("1 lo: 1 V3", "").ways(&[]), Ok(vec![Way::V4(1)]));
-        assert_eq!(Interfaces::default().ways(&[]), Err(InterfaceError::None));
+    fn interfaces_are_selected_by_name_by_address_or_by_default() {
+        assert_eq!(select(&[]), Ok(vec![InterfaceId::V4(4), InterfaceId::V6(4)]));
+        assert_eq!(select(&["lo"]), Ok(vec![InterfaceId::V4(1), InterfaceId::V6(1)]));
+        assert_eq!(
+            select(&["10.0.0.1", "fd00::2"]),
+            Ok(vec![InterfaceId::V4Address([10, 0, 0, 1].into()), InterfaceId::V6(4)])
+        );
+        assert_eq!(Interfaces::parse("1 lo: 1 V3", "").selected(&[]), Ok(vec![InterfaceId::V4(1)]));
+        assert_eq!(Interfaces::default().selected(&[]), Err(InterfaceError::None));
         // The address of the third interface is still tentative.
         for wanted in ["eth1", "fe80::a", "eth9"] {
-            let error = ways(&["lo", wanted]).unwrap_err().to_string();
+            let error = select(&["lo", wanted]).unwrap_err().to_string();
             assert!(error.contains(wanted) && error.ends_with("available: enp0s31f6123, lo"), "{error}");
         }
     }
 
     #[test]
-    fn this_machine_has_a_loopback() {
-        assert!(!Interfaces::list().unwrap().ways(&["lo".to_owned()]).unwrap().is_empty());
+    fn loopback_interface_is_listed() {
+        assert!(!Interfaces::list().unwrap().selected(&["lo".to_owned()]).unwrap().is_empty());
     }
 
     proptest! {
         #[test]
-        fn any_text_is_read(v4 in "([0-9]{1,11}[\t: ][a-z: ]{0,9}\n?){0,4}|\\PC{0,40}", v6 in "([0-9a-f]{0,40} ?){0,9}\n?") {
+        fn arbitrary_text_is_parsed(v4 in "([0-9]{1,11}[\t: ][a-z: ]{0,9}\n?){0,4}|\\PC{0,40}", v6 in "([0-9a-f]{0,40} ?){0,9}\n?") {
             let found = Interfaces::parse(&v4, &v6);
-            prop_assert!(found.ways(&[]).map_or(0, |ways| ways.len()) <= 2 * INTERFACES_MAX);
+            prop_assert!(found.selected(&[]).map_or(0, |ids| ids.len()) <= 2 * INTERFACES_MAX);
         }
     }
 }

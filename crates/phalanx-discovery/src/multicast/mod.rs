@@ -4,15 +4,15 @@
 //! and `sockets` manage the sockets, and `driver` is the task that owns all of these.
 
 mod address;
-mod announcing;
+mod announcement;
 mod driver;
 mod error;
-mod ether;
-mod hearing;
 mod interfaces;
+mod node_table;
 mod options;
 mod packet;
-mod speaking;
+mod schedule;
+mod sockets;
 #[cfg(test)]
 mod tests;
 
@@ -31,14 +31,14 @@ use crate::{
     DiscoverError, Refresh, StaticPeers,
 };
 
-use announcing::Announcing;
-use driver::{Announced, AnnouncedMap, Driver, Snapshot};
+use announcement::AnnouncementGuard;
+use driver::{Announcements, Driver, SignedAnnouncement, Snapshot};
 use error::MulticastError;
-use ether::Ether;
-use hearing::HeardNode;
+use node_table::DiscoveredNode;
 use options::{INTERVAL_MAX, INTERVAL_MIN, Options};
-use packet::{Beacon, NoBeacon};
-use speaking::Speaking;
+use packet::{Beacon, BeaconError};
+use schedule::Schedule;
+use sockets::Sockets;
 
 pub(crate) use address::from_address;
 pub use options::{MulticastMode, MulticastModeError};
@@ -49,10 +49,10 @@ const FIND_WAITS: [Duration; 2] = [Duration::from_millis(400), Duration::from_mi
 
 /// How long a lookup waits for more beacons after the first: somewhat longer than the random delay of
 /// responses.
-const GATHER_WAIT: Duration = speaking::ANSWER_SPREAD.saturating_mul(2);
+const GATHER_WAIT: Duration = schedule::RESPONSE_JITTER.saturating_mul(2);
 
 /// The delay before retrying when no multicast socket can be opened.
-const RETRY_PAUSE: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// The next beacon revision. It is shared by the whole process, which is one boot of a node, so that a new
 /// announcement from any strategy supersedes all earlier ones.
@@ -103,7 +103,7 @@ static REVISION: AtomicU64 = AtomicU64::new(1);
 pub struct Multicast {
     options: Options,
     refresh: Refresh,
-    announced: watch::Sender<Arc<AnnouncedMap>>,
+    announced: watch::Sender<Arc<Announcements>>,
     running: Mutex<Option<Arc<Running>>>,
 }
 
@@ -112,10 +112,10 @@ pub struct Multicast {
 struct Running {
     cluster: String,
     snapshot: watch::Receiver<Snapshot>,
-    wanted: Arc<Notify>,
+    query_trigger: Arc<Notify>,
     task: JoinHandle<()>,
     /// The latest `Snapshot::change_count` that a caller has seen.
-    found: AtomicU64,
+    seen_change_count: AtomicU64,
 }
 
 impl Multicast {
@@ -191,16 +191,16 @@ impl Multicast {
         let groups: Vec<_> =
             self.options.groups.iter().map(|group| (group.ip(), Some(group.port()))).collect();
         let options = Options { groups: options::groups(&groups)?, ..self.options.clone() };
-        let mut ether = Ether::new();
-        ether.refresh(&options).map_err(|error| MulticastError::Failed(error.to_string()))?;
+        let mut sockets = Sockets::new();
+        sockets.refresh(&options).map_err(|error| MulticastError::Failed(error.to_string()))?;
         let driver =
-            Driver::new(options, scope.clone(), context.entropy.clone(), ether, self.announced.subscribe());
+            Driver::new(options, scope.clone(), context.entropy.clone(), sockets, self.announced.subscribe());
         let started = Arc::new(Running {
             cluster: scope.id.clone(),
             snapshot: driver.snapshot(),
-            wanted: driver.wanted(),
+            query_trigger: driver.query_trigger(),
             task: tokio::spawn(driver.run()),
-            found: AtomicU64::new(0),
+            seen_change_count: AtomicU64::new(0),
         });
         if let Some(former) = running.replace(started.clone()) {
             // Otherwise the old task would serve the previous cluster until the strategy is dropped.
@@ -212,19 +212,19 @@ impl Multicast {
     /// Returns the currently known nodes. If there are none yet, first sends queries and waits for responses.
     async fn listen(&self, context: &DiscoverContext) -> Result<Snapshot, MulticastError> {
         let running = self.running(context)?;
-        let mut heard = running.snapshot.clone();
+        let mut received = running.snapshot.clone();
         let has_nodes = |snapshot: &Snapshot| !snapshot.nodes.is_empty();
-        if !has_nodes(&heard.borrow()) {
+        if !has_nodes(&received.borrow()) {
             for wait in FIND_WAITS {
-                running.wanted.notify_one();
-                if matches!(tokio::time::timeout(wait, heard.wait_for(has_nodes)).await, Ok(Ok(_))) {
+                running.query_trigger.notify_one();
+                if matches!(tokio::time::timeout(wait, received.wait_for(has_nodes)).await, Ok(Ok(_))) {
                     tokio::time::sleep(GATHER_WAIT).await;
                     break;
                 }
             }
         }
-        let snapshot = heard.borrow().clone();
-        running.found.store(snapshot.news, Ordering::Relaxed);
+        let snapshot = received.borrow().clone();
+        running.seen_change_count.store(snapshot.change_count, Ordering::Relaxed);
         match &snapshot.failure {
             Some(failure) if snapshot.nodes.is_empty() => Err(MulticastError::Failed(failure.clone())),
             _ => Ok(snapshot),
@@ -233,19 +233,24 @@ impl Multicast {
 
     /// Builds and signs the beacons for an announcement. Returns `None` if the node has only a worker's
     /// credential, which cannot sign.
-    fn seal(&self, scope: &ClusterScope, who: &Announcement) -> Result<Option<Announced>, DiscoverError> {
-        if who.addresses.is_empty() {
+    fn seal(
+        &self,
+        scope: &ClusterScope,
+        announcement: &Announcement,
+    ) -> Result<Option<SignedAnnouncement>, DiscoverError> {
+        if announcement.addresses.is_empty() {
             return Err(DiscoverError::other(MulticastError::NoAddress));
         }
         let revision = REVISION.fetch_add(2, Ordering::Relaxed);
-        let said = Beacon::new(scope, who, revision, Speaking::lifetime_ms(self.options.interval));
-        let packets = said.packets(scope).and_then(|beacons| Ok((beacons, said.farewell().packets(scope)?)));
+        let beacon = Beacon::new(scope, announcement, revision, Schedule::lifetime_ms(self.options.interval));
+        let packets =
+            beacon.packets(scope).and_then(|beacons| Ok((beacons, beacon.farewell().packets(scope)?)));
         match packets {
             Ok((beacons, farewells)) => {
-                Ok(Some(Announced { revision, boot: who.boot.clone(), beacons, farewells }))
+                Ok(Some(SignedAnnouncement { revision, boot: announcement.boot.clone(), beacons, farewells }))
             }
-            Err(NoBeacon::Unsealed) => Ok(None),
-            Err(error @ NoBeacon::TooLong) => Err(DiscoverError::other(error)),
+            Err(BeaconError::Unsealed) => Ok(None),
+            Err(error @ BeaconError::TooLong) => Err(DiscoverError::other(error)),
         }
     }
 }
@@ -263,17 +268,17 @@ impl Running {
 }
 
 /// Builds the journal entry for a multicast lookup.
-fn attempt(groups: &[SocketAddr], heard: &Result<Snapshot, MulticastError>) -> Attempt {
-    let (name, outcome) = match heard {
+fn attempt(groups: &[SocketAddr], received: &Result<Snapshot, MulticastError>) -> Attempt {
+    let (name, outcome) = match received {
         Err(error) => {
             let groups: Vec<_> = groups.iter().map(ToString::to_string).collect();
             (groups.join(", "), Err(error.to_string()))
         }
-        Ok(heard) => {
-            let lines = heard.nodes.iter().map(|node| format!("{} at {}", node.boot, node.addresses));
-            let ignored = Some(heard.ignored.summary()).filter(|summary| !summary.is_empty());
+        Ok(received) => {
+            let lines = received.nodes.iter().map(|node| format!("{} at {}", node.boot, node.addresses));
+            let ignored = Some(received.ignored.summary()).filter(|summary| !summary.is_empty());
             let lines = lines.chain(ignored.map(|summary| format!("ignored: {summary}")));
-            (heard.names.clone(), Ok(lines.collect()))
+            (received.names.clone(), Ok(lines.collect()))
         }
     };
     Attempt { kind: "multicast", name, outcome }
@@ -291,7 +296,7 @@ fn with_scope(candidate: Candidate, interfaces: &BTreeMap<Ipv6Addr, u32>) -> Can
     Candidate { socket, ..candidate }
 }
 
-fn link_local(node: &HeardNode) -> impl Iterator<Item = (Ipv6Addr, u32)> {
+fn link_local(node: &DiscoveredNode) -> impl Iterator<Item = (Ipv6Addr, u32)> {
     node.addresses.iter().filter_map(|address| match address.host() {
         Host::Ip(IpAddr::V6(ip)) if ip.is_unicast_link_local() => Some((*ip, node.interface)),
         _ => None,
@@ -303,9 +308,9 @@ impl Discover for Multicast {
         if !self.options.mode.listens() {
             return Ok(Candidates::default());
         }
-        let heard = self.listen(context).await;
-        context.tried(|| attempt(&self.options.groups, &heard));
-        let nodes = heard.map_err(DiscoverError::other)?.nodes;
+        let received = self.listen(context).await;
+        context.tried(|| attempt(&self.options.groups, &received));
+        let nodes = received.map_err(DiscoverError::other)?.nodes;
         let interfaces: BTreeMap<_, _> = nodes.iter().flat_map(link_local).collect();
         let addresses = nodes.into_iter().flat_map(|node| node.addresses).take(StaticPeers::PEERS_MAX);
         let found = StaticPeers::new(addresses).find(context).await?;
@@ -318,21 +323,23 @@ impl Discover for Multicast {
         }
         loop {
             if let Ok(running) = self.running(context) {
-                let mut heard = running.snapshot.clone();
-                let is_new = |snapshot: &Snapshot| snapshot.news > running.found.load(Ordering::Relaxed);
-                if let Ok(snapshot) = heard.wait_for(is_new).await {
-                    running.found.store(snapshot.news, Ordering::Relaxed);
+                let mut received = running.snapshot.clone();
+                let is_new = |snapshot: &Snapshot| {
+                    snapshot.change_count > running.seen_change_count.load(Ordering::Relaxed)
+                };
+                if let Ok(snapshot) = received.wait_for(is_new).await {
+                    running.seen_change_count.store(snapshot.change_count, Ordering::Relaxed);
                     return;
                 }
             }
-            tokio::time::sleep(RETRY_PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
     async fn announce(
         &self,
         context: &DiscoverContext,
-        who: &Announcement,
+        announcement: &Announcement,
         withdrawn: BoxFuture<'_, ()>,
     ) -> Result<(), DiscoverError> {
         if !self.options.mode.announces() {
@@ -340,9 +347,10 @@ impl Discover for Multicast {
         }
         let scope =
             context.cluster.as_ref().ok_or_else(|| DiscoverError::other(MulticastError::NoCluster))?;
-        let Some(announced) = self.seal(scope, who)? else { return Ok(()) };
+        let Some(announced) = self.seal(scope, announcement)? else { return Ok(()) };
         self.running(context).map_err(DiscoverError::other)?;
-        let _announcing = Announcing::begin(&self.announced, announced).map_err(DiscoverError::other)?;
+        let _announcing =
+            AnnouncementGuard::begin(&self.announced, announced).map_err(DiscoverError::other)?;
         withdrawn.await;
         Ok(())
     }

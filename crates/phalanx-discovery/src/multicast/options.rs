@@ -104,7 +104,7 @@ pub(super) enum GroupError {
     #[error("{0} is not a multicast group: use an address such as {GROUP_V4} or [{GROUP_V6}]")]
     NotMulticast(IpAddr),
     #[error("two groups have the same address family: give at most one IPv4 and one IPv6 group")]
-    Twice,
+    DuplicateFamily,
 }
 
 /// Validates the given groups (at most one per address family) and fills in the default port. Returns the
@@ -116,7 +116,7 @@ pub(super) fn groups(given: &[(IpAddr, Option<u16>)]) -> Result<Vec<SocketAddr>,
             return Err(GroupError::NotMulticast(*ip));
         }
         if groups.iter().any(|group| group.is_ipv4() == ip.is_ipv4()) {
-            return Err(GroupError::Twice);
+            return Err(GroupError::DuplicateFamily);
         }
         groups.push((*ip, port.unwrap_or(PORT)).into());
     }

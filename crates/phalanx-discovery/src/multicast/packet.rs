@@ -20,7 +20,7 @@ const MAGIC: &[u8; 4] = b"phlx";
 const VERSION: u8 = 1;
 const HEADER_BYTES: usize = MAGIC.len() + 2;
 const BEACON: u8 = 1;
-const QUESTION: u8 = 2;
+const QUERY: u8 = 2;
 
 /// The announcement that a control node multicasts periodically.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,7 +40,7 @@ pub(super) struct Beacon {
 /// A request for the control nodes of a cluster to send their beacons. Any host may send one, so responses go
 /// only to the multicast group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Question {
+pub(super) struct Query {
     pub(super) cluster: String,
 }
 
@@ -48,12 +48,12 @@ pub(super) struct Question {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Packet<'a> {
     Beacon { beacon: Beacon, sealed: &'a [u8], seal: &'a [u8] },
-    Question(Question),
+    Query(Query),
 }
 
 /// An error from decoding a multicast packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Unreadable {
+pub(super) enum DecodeError {
     /// The packet is not a Phalanx packet, is truncated, or is too long.
     Malformed,
     /// The packet has a different protocol version.
@@ -62,7 +62,7 @@ pub(super) enum Unreadable {
 
 /// An error from building a beacon packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(super) enum NoBeacon {
+pub(super) enum BeaconError {
     #[error("a worker's credential cannot sign beacons")]
     Unsealed,
     #[error(
@@ -73,32 +73,32 @@ pub(super) enum NoBeacon {
 }
 
 impl Packet<'_> {
-    pub(super) fn decode(bytes: &[u8]) -> Result<Packet<'_>, Unreadable> {
-        let malformed = || Unreadable::Malformed;
+    pub(super) fn decode(bytes: &[u8]) -> Result<Packet<'_>, DecodeError> {
+        let malformed = || DecodeError::Malformed;
         if bytes.len() > PACKET_BYTES_MAX {
-            return Err(Unreadable::Malformed);
+            return Err(DecodeError::Malformed);
         }
         let (header, body) = bytes.split_at_checked(HEADER_BYTES).ok_or_else(malformed)?;
-        let [magic @ .., version, kind] = header else { return Err(Unreadable::Malformed) };
+        let [magic @ .., version, kind] = header else { return Err(DecodeError::Malformed) };
         match (magic == MAGIC, *version == VERSION, *kind) {
-            (false, ..) => Err(Unreadable::Malformed),
-            (true, false, _) => Err(Unreadable::Version),
+            (false, ..) => Err(DecodeError::Malformed),
+            (true, false, _) => Err(DecodeError::Version),
             (true, true, BEACON) => {
                 let sealed_bytes = bytes.len().checked_sub(SEAL_BYTES).filter(|at| *at >= HEADER_BYTES);
                 let (sealed, seal) = bytes.split_at(sealed_bytes.ok_or_else(malformed)?);
-                Ok(Packet::Beacon { beacon: whole(&sealed[HEADER_BYTES..])?, sealed, seal })
+                Ok(Packet::Beacon { beacon: decode_exact(&sealed[HEADER_BYTES..])?, sealed, seal })
             }
-            (true, true, QUESTION) => Ok(Packet::Question(whole(body)?)),
-            (true, true, _) => Err(Unreadable::Malformed),
+            (true, true, QUERY) => Ok(Packet::Query(decode_exact(body)?)),
+            (true, true, _) => Err(DecodeError::Malformed),
         }
     }
 }
 
 /// Decodes a packet body, rejecting trailing bytes.
-fn whole<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Unreadable> {
+fn decode_exact<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, DecodeError> {
     match postcard::take_from_bytes(body) {
         Ok((body, [])) => Ok(body),
-        _ => Err(Unreadable::Malformed),
+        _ => Err(DecodeError::Malformed),
     }
 }
 
@@ -108,11 +108,11 @@ fn encode(kind: u8, body: &impl Serialize) -> Vec<u8> {
     postcard::to_extend(body, packet).expect("strings and numbers always serialize into a Vec")
 }
 
-impl Question {
+impl Query {
     /// Encodes a query for `cluster`. Returns `None` if the cluster ID is too long.
     pub(super) fn packet(cluster: &str) -> Option<Vec<u8>> {
         let fits = cluster.len() <= CLUSTER_BYTES_MAX;
-        fits.then(|| encode(QUESTION, &Self { cluster: cluster.to_owned() }))
+        fits.then(|| encode(QUERY, &Self { cluster: cluster.to_owned() }))
     }
 }
 
@@ -123,14 +123,19 @@ impl Beacon {
         Self { addresses: AddressList::default(), revision: self.revision.saturating_add(1), ..self }
     }
 
-    pub(super) fn new(scope: &ClusterScope, who: &Announcement, revision: u64, lifetime_ms: u32) -> Self {
-        let (boot, addresses) = (who.boot.clone(), who.addresses.clone());
+    pub(super) fn new(
+        scope: &ClusterScope,
+        announcement: &Announcement,
+        revision: u64,
+        lifetime_ms: u32,
+    ) -> Self {
+        let (boot, addresses) = (announcement.boot.clone(), announcement.addresses.clone());
         Self { cluster: scope.id.clone(), boot, revision, lifetime_ms, addresses }
     }
 
     /// Encodes the beacon once per active cluster secret, because during a rotation a receiver may know only
     /// one of them. Addresses that do not fit are dropped from the end.
-    pub(super) fn packets(&self, scope: &ClusterScope) -> Result<Vec<Vec<u8>>, NoBeacon> {
+    pub(super) fn packets(&self, scope: &ClusterScope) -> Result<Vec<Vec<u8>>, BeaconError> {
         let mut kept = self.addresses.as_slice();
         loop {
             let addresses = AddressList::new(kept.iter().cloned()).unwrap_or_default();
@@ -138,11 +143,11 @@ impl Beacon {
             if packet.len() + SEAL_BYTES <= PACKET_BYTES_MAX {
                 let seals = scope.seal.seal_by_each(&packet);
                 let sealed: Vec<_> = seals.iter().map(|seal| [&packet[..], seal].concat()).collect();
-                return if sealed.is_empty() { Err(NoBeacon::Unsealed) } else { Ok(sealed) };
+                return if sealed.is_empty() { Err(BeaconError::Unsealed) } else { Ok(sealed) };
             }
             kept = match kept {
                 [first @ .., _] if !first.is_empty() => first,
-                _ => return Err(NoBeacon::TooLong),
+                _ => return Err(BeaconError::TooLong),
             };
         }
     }

@@ -9,9 +9,9 @@ use phalanx_base::{AddressList, Boot, ClusterSeal, Entropy, Generation, SEAL_BYT
 use proptest::prelude::*;
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
 
-use super::hearing::{CHECKS_PER_SECOND_MAX, Hearing, NODES_MAX, Reaction};
-use super::packet::{Beacon, NoBeacon, PACKET_BYTES_MAX, Packet, Question, Unreadable};
-use super::speaking::{ANSWER_DIVISOR, ANSWER_PAUSE, ANSWER_SPREAD, Speaking};
+use super::node_table::{CHECKS_PER_SECOND_MAX, NODES_MAX, NodeTable, Reaction};
+use super::packet::{Beacon, BeaconError, DecodeError, PACKET_BYTES_MAX, Packet, Query};
+use super::schedule::{RESPONSE_GAP, RESPONSE_GAP_DIVISOR, RESPONSE_JITTER, Schedule};
 use crate::{Announcement, ClusterScope, StrategyAddress};
 
 /// A seal that uses real Ed25519 signatures and counts verifications.
@@ -42,14 +42,14 @@ fn scope(id: &str, seed: u8) -> (ClusterScope, Arc<Seal>) {
     (ClusterScope { id: id.to_owned(), seal: seal.clone() }, seal)
 }
 
-fn who(node: u16, generation: u64, addresses: &str) -> Announcement {
+fn announcement(node: u16, generation: u64, addresses: &str) -> Announcement {
     let boot =
         Boot { node: format!("c{node}").parse().unwrap(), generation: Generation::from_u64(generation) };
     Announcement { boot, addresses: addresses.parse().unwrap() }
 }
 
-fn beacon(scope: &ClusterScope, who: &Announcement, revision: u64) -> Vec<u8> {
-    Beacon::new(scope, who, revision, 20_000).packets(scope).unwrap().remove(0)
+fn beacon(scope: &ClusterScope, announcement: &Announcement, revision: u64) -> Vec<u8> {
+    Beacon::new(scope, announcement, revision, 20_000).packets(scope).unwrap().remove(0)
 }
 
 fn start() -> Instant {
@@ -57,9 +57,9 @@ fn start() -> Instant {
 }
 
 #[test]
-fn packets_have_their_recorded_form() {
+fn packets_match_recorded_bytes() {
     let (scope, _) = scope("ours", 1);
-    let packet = beacon(&scope, &who(1, 5, "10.0.0.1:7000"), 3);
+    let packet = beacon(&scope, &announcement(1, 5, "10.0.0.1:7000"), 3);
     let hex: String = packet.iter().map(|byte| format!("{byte:02x}")).collect();
     let (body, seal) = hex.split_at(hex.len() - 2 * SEAL_BYTES);
     // `phlx`, version 1, kind 1; then "ours", "c1", 5, 3, 20,000, and the address list as a string.
@@ -69,8 +69,8 @@ fn packets_have_their_recorded_form() {
          3a09c01177068616c616e783a2f2f31302e302e302e313a37303030"
     );
     assert_eq!(seal, RECORDED_SEAL);
-    assert_eq!(Question::packet("ours").unwrap(), b"phlx\x01\x02\x04ours");
-    assert_eq!(Question::packet(&"c".repeat(129)), None);
+    assert_eq!(Query::packet("ours").unwrap(), b"phlx\x01\x02\x04ours");
+    assert_eq!(Query::packet(&"c".repeat(129)), None);
 }
 
 /// The beacon's signature with the key whose seed is 32 bytes of 1. Ed25519 signatures are deterministic (RFC
@@ -79,68 +79,74 @@ const RECORDED_SEAL: &str = "6e41fe03f3639e8362a145a819be28210935a1c4c0e94bd46c6
     fb6f2b41c8f03ce8e073dbdc482e4853b012db9da66de9bc817d097df7270203";
 
 #[test]
-fn what_is_not_a_whole_packet_of_this_version_is_told_apart() {
+fn malformed_packets_and_other_versions_are_rejected() {
     let (scope, _) = scope("ours", 1);
-    let packet = beacon(&scope, &who(1, 5, "10.0.0.1:7000"), 3);
+    let packet = beacon(&scope, &announcement(1, 5, "10.0.0.1:7000"), 3);
     for length in 0..packet.len() {
         assert!(Packet::decode(&packet[..length]).is_err(), "{length}");
     }
-    assert_eq!(Packet::decode(&[&packet[..], &[0]].concat()), Err(Unreadable::Malformed));
+    assert_eq!(Packet::decode(&[&packet[..], &[0]].concat()), Err(DecodeError::Malformed));
     let mut later = packet.clone();
     later[4] = 2;
-    assert_eq!(Packet::decode(&later), Err(Unreadable::Version));
+    assert_eq!(Packet::decode(&later), Err(DecodeError::Version));
     let long = [&packet[..], &[0; PACKET_BYTES_MAX]].concat();
-    assert_eq!(Packet::decode(&long), Err(Unreadable::Malformed));
+    assert_eq!(Packet::decode(&long), Err(DecodeError::Malformed));
 }
 
 #[test]
-fn addresses_that_do_not_fit_are_left_out_from_the_end() {
+fn addresses_that_do_not_fit_are_dropped_from_the_end() {
     let (scope, _) = scope("ours", 1);
     let addresses: Vec<_> = (0..16).map(|n| format!("{}{n}.example:7000", "a".repeat(55))).collect();
-    let packet = beacon(&scope, &who(1, 5, &addresses.join(",")), 3);
+    let packet = beacon(&scope, &announcement(1, 5, &addresses.join(",")), 3);
     assert!(packet.len() <= PACKET_BYTES_MAX);
     let Ok(Packet::Beacon { beacon, .. }) = Packet::decode(&packet) else { panic!("expected a beacon") };
     let kept = beacon.addresses.len();
     assert!((8..16).contains(&kept));
     assert_eq!(beacon.addresses, addresses[..kept].join(",").parse::<AddressList>().unwrap());
     let scope = ClusterScope { id: "c".repeat(PACKET_BYTES_MAX), ..scope };
-    assert_eq!(Beacon::new(&scope, &who(1, 5, "a"), 1, 1).packets(&scope), Err(NoBeacon::TooLong));
+    assert_eq!(
+        Beacon::new(&scope, &announcement(1, 5, "a"), 1, 1).packets(&scope),
+        Err(BeaconError::TooLong)
+    );
     let worker = Arc::new(Seal { pair: None, ..seal(1) });
     let scope = ClusterScope { id: "ours".to_owned(), seal: worker };
-    assert_eq!(Beacon::new(&scope, &who(1, 5, "a"), 1, 1).packets(&scope), Err(NoBeacon::Unsealed));
+    assert_eq!(
+        Beacon::new(&scope, &announcement(1, 5, "a"), 1, 1).packets(&scope),
+        Err(BeaconError::Unsealed)
+    );
 }
 
 #[test]
-fn a_storm_costs_so_many_checks_a_second() {
+fn signature_checks_are_rate_limited() {
     let ((scope, seal), (forger, _)) = (scope("ours", 1), scope("ours", 2));
-    let (mut hearing, start) = (Hearing::new(scope.clone()), start());
+    let (mut table, start) = (NodeTable::new(scope.clone()), start());
     let checks = || seal.checks.load(Ordering::Relaxed);
     // A repeated beacon, genuine or forged, is verified only once.
-    let genuine = beacon(&scope, &who(1, 1, "10.0.0.1"), 1);
-    assert_eq!(hearing.handle_packet(start, 1, &genuine), Reaction::Changed);
-    let forged = beacon(&forger, &who(2, 1, "10.0.0.2"), 1);
+    let genuine = beacon(&scope, &announcement(1, 1, "10.0.0.1"), 1);
+    assert_eq!(table.handle_packet(start, 1, &genuine), Reaction::Changed);
+    let forged = beacon(&forger, &announcement(2, 1, "10.0.0.2"), 1);
     for _ in 0..10_000 {
-        assert_eq!(hearing.handle_packet(start, 1, &genuine), Reaction::Nothing);
-        assert_eq!(hearing.handle_packet(start, 1, &forged), Reaction::Nothing);
+        assert_eq!(table.handle_packet(start, 1, &genuine), Reaction::Nothing);
+        assert_eq!(table.handle_packet(start, 1, &forged), Reaction::Nothing);
     }
     assert_eq!(checks(), 2);
     // Distinct beacons are verified up to the limit, and again in the next second.
     for revision in 2..1_000 {
-        hearing.handle_packet(start, 1, &beacon(&forger, &who(2, 1, "10.0.0.2"), revision));
+        table.handle_packet(start, 1, &beacon(&forger, &announcement(2, 1, "10.0.0.2"), revision));
     }
     assert_eq!(checks(), CHECKS_PER_SECOND_MAX);
-    assert!(hearing.ignored().unchecked > 0);
-    let next = beacon(&scope, &who(1, 1, "10.0.0.9"), 2);
-    assert_eq!(hearing.handle_packet(start, 1, &next), Reaction::Nothing);
-    assert_eq!(hearing.handle_packet(start + Duration::from_secs(1), 1, &next), Reaction::Changed);
+    assert!(table.ignored().unchecked > 0);
+    let next = beacon(&scope, &announcement(1, 1, "10.0.0.9"), 2);
+    assert_eq!(table.handle_packet(start, 1, &next), Reaction::Nothing);
+    assert_eq!(table.handle_packet(start + Duration::from_secs(1), 1, &next), Reaction::Changed);
     // The known node stays in the table throughout.
-    assert_eq!(hearing.nodes().count(), 1);
+    assert_eq!(table.nodes().count(), 1);
 }
 
 /// The seal of a cluster that is rotating its secret.
-struct Changing([Arc<Seal>; 2]);
+struct RotatingSeal([Arc<Seal>; 2]);
 
-impl ClusterSeal for Changing {
+impl ClusterSeal for RotatingSeal {
     fn seal(&self, message: &[u8]) -> Option<[u8; SEAL_BYTES]> {
         self.0[0].seal(message)
     }
@@ -155,66 +161,72 @@ impl ClusterSeal for Changing {
 }
 
 #[test]
-fn a_node_with_two_secrets_is_heard_by_those_that_know_one_of_them() {
+fn node_with_two_secrets_is_found_with_either() {
     let ((old, old_seal), (new, new_seal)) = (scope("ours", 1), scope("ours", 2));
-    let both = ClusterScope { seal: Arc::new(Changing([new_seal.clone(), old_seal.clone()])), ..old.clone() };
-    let beacons = Beacon::new(&both, &who(1, 5, "10.0.0.1:7000"), 3, 20_000).packets(&both).unwrap();
+    let both =
+        ClusterScope { seal: Arc::new(RotatingSeal([new_seal.clone(), old_seal.clone()])), ..old.clone() };
+    let beacons = Beacon::new(&both, &announcement(1, 5, "10.0.0.1:7000"), 3, 20_000).packets(&both).unwrap();
     assert_eq!(beacons.len(), 2);
     for (scope, seals) in [(old, vec![&old_seal]), (new, vec![&new_seal]), (both, vec![&new_seal, &old_seal])]
     {
-        let mut hearing = Hearing::new(scope);
+        let mut table = NodeTable::new(scope);
         let checks = || seals.iter().map(|seal| seal.checks.load(Ordering::Relaxed)).sum::<u32>();
-        let heard: Vec<_> = beacons.iter().map(|beacon| hearing.handle_packet(start(), 1, beacon)).collect();
-        assert_eq!(heard.iter().filter(|heard| **heard == Reaction::Changed).count(), 1, "{heard:?}");
-        let (checked, ignored) = (checks(), hearing.ignored());
+        let reactions: Vec<_> =
+            beacons.iter().map(|beacon| table.handle_packet(start(), 1, beacon)).collect();
+        assert_eq!(
+            reactions.iter().filter(|reactions| **reactions == Reaction::Changed).count(),
+            1,
+            "{reactions:?}"
+        );
+        let (checked, ignored) = (checks(), table.ignored());
         // After that, each beacon is recognized whichever secret signed it.
         for beacon in beacons.iter().cycle().take(10) {
-            assert_eq!(hearing.handle_packet(start(), 1, beacon), Reaction::Nothing);
+            assert_eq!(table.handle_packet(start(), 1, beacon), Reaction::Nothing);
         }
-        assert_eq!((checks(), hearing.ignored()), (checked, ignored));
-        assert_eq!(hearing.nodes().count(), 1);
+        assert_eq!((checks(), table.ignored()), (checked, ignored));
+        assert_eq!(table.nodes().count(), 1);
     }
 }
 
 #[test]
-fn the_table_is_bounded_and_the_silent_make_room() {
+fn full_table_evicts_least_recently_seen_node() {
     let (scope, _) = scope("ours", 1);
-    let (mut hearing, start) = (Hearing::new(scope.clone()), start());
+    let (mut table, start) = (NodeTable::new(scope.clone()), start());
     for node in 0..u16::try_from(NODES_MAX + 3).unwrap() {
         let now = start + Duration::from_millis(10) * node.into();
-        hearing.handle_packet(now, 1, &beacon(&scope, &who(node, 1, "10.0.0.1"), 1));
+        table.handle_packet(now, 1, &beacon(&scope, &announcement(node, 1, "10.0.0.1"), 1));
     }
-    assert_eq!(hearing.nodes().count(), NODES_MAX);
-    let has = |node: &str| hearing.nodes().any(|heard| heard.boot.node.as_str() == node);
+    assert_eq!(table.nodes().count(), NODES_MAX);
+    let has = |node: &str| table.nodes().any(|entry| entry.boot.node.as_str() == node);
     assert!(!has("c0") && !has("c2") && has("c3") && has("c258"));
 }
 
 #[test]
-fn who_speaks_here_is_not_heard() {
+fn own_beacons_are_ignored() {
     let (scope, seal) = scope("ours", 1);
-    let (mut hearing, start) = (Hearing::new(scope.clone()), start());
-    let own = who(1, 1, "10.0.0.1");
+    let (mut table, start) = (NodeTable::new(scope.clone()), start());
+    let own = announcement(1, 1, "10.0.0.1");
     let packet = beacon(&scope, &own, 1);
-    hearing.handle_packet(start, 1, &packet);
-    assert_eq!(hearing.nodes().count(), 1);
-    hearing.set_own([own.boot].into());
-    assert_eq!(hearing.nodes().count(), 0);
-    assert_eq!(hearing.handle_packet(start, 1, &packet), Reaction::Nothing);
-    assert_eq!((hearing.nodes().count(), seal.checks.load(Ordering::Relaxed)), (0, 1));
+    table.handle_packet(start, 1, &packet);
+    assert_eq!(table.nodes().count(), 1);
+    table.set_own([own.boot].into());
+    assert_eq!(table.nodes().count(), 0);
+    assert_eq!(table.handle_packet(start, 1, &packet), Reaction::Nothing);
+    assert_eq!((table.nodes().count(), seal.checks.load(Ordering::Relaxed)), (0, 1));
 }
 
 #[test]
-fn texts_make_strategies_or_say_what_is_wrong() {
-    let made = |text: &str| text.parse::<StrategyAddress>().unwrap().strategy();
+fn multicast_addresses_are_validated() {
+    let build = |text: &str| text.parse::<StrategyAddress>().unwrap().strategy();
     for text in [
         "phalanx://;discover=multicast",
         "phalanx:///;discover=multicast;refresh=infinity",
         "phalanx://239.1.2.3,[ff15::1]:9;discover=multicast;interface=eth0,10.0.0.1,fe80::1;ttl=255;loop=off",
         "phalanx://[ff02::1234];discover=multicast;interval=100ms;mode=listen;loop=on",
     ] {
-        assert!(made(text).is_ok(), "{text}");
+        assert!(build(text).is_ok(), "{text}");
     }
-    for (text, part) in [
+    for (text, expected) in [
         ("phalanx://10.0.0.1;discover=multicast", "not a multicast group"),
         ("phalanx://group.example;discover=multicast", "not the IP address"),
         ("phalanx://239.1.2.3,239.1.2.4;discover=multicast", "two groups"),
@@ -226,8 +238,8 @@ fn texts_make_strategies_or_say_what_is_wrong() {
         ("phalanx://;discover=multicast;mode=mute", "both, announce or listen"),
         ("phalanx://;discover=multicast;volume=11", "volume"),
     ] {
-        let error = made(text).unwrap_err().to_string();
-        assert!(error.contains(part), "{text}: {error}");
+        let error = build(text).unwrap_err().to_string();
+        assert!(error.contains(expected), "{text}: {error}");
     }
 }
 
@@ -235,7 +247,7 @@ fn texts_make_strategies_or_say_what_is_wrong() {
 #[derive(Debug, Clone)]
 enum Action {
     Beacon { node: u16, generation: u64, revision: u64, address: u8, seed: u8, cluster: bool },
-    Question { cluster: bool },
+    Query { cluster: bool },
     Junk(Vec<u8>),
     Wait(Duration),
 }
@@ -253,64 +265,64 @@ fn any_action() -> impl Strategy<Value = Action> {
         6 => beacon.prop_map(|(node, generation, revision, address, seed, cluster)| {
             Action::Beacon { node, generation, revision, address, seed, cluster }
         }),
-        1 => any::<bool>().prop_map(|cluster| Action::Question { cluster }),
+        1 => any::<bool>().prop_map(|cluster| Action::Query { cluster }),
         1 => prop::collection::vec(any::<u8>(), 0..80).prop_map(Action::Junk),
-        2 => (0..25_000_u64).prop_map(|pause_ms| Action::Wait(Duration::from_millis(pause_ms))),
+        2 => (0..25_000_u64).prop_map(|wait_ms| Action::Wait(Duration::from_millis(wait_ms))),
     ]
 }
 
 /// The model's entry for a node: generation, revision, address, and the time of its last beacon.
-type Known = (u64, u64, String, Instant);
+type ModelEntry = (u64, u64, String, Instant);
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn the_table_is_what_genuine_beacons_say(actions in prop::collection::vec(any_action(), 0..60)) {
+    fn table_matches_model_of_genuine_beacons(actions in prop::collection::vec(any_action(), 0..60)) {
         let names = ["ours", "theirs"];
         let scopes: Vec<_> = [1, 2].map(|seed| names.map(|name| scope(name, seed).0)).into();
-        let (mut hearing, mut now) = (Hearing::new(scopes[0][0].clone()), start());
-        let mut model: BTreeMap<u16, Known> = BTreeMap::new();
+        let (mut table, mut now) = (NodeTable::new(scopes[0][0].clone()), start());
+        let mut model: BTreeMap<u16, ModelEntry> = BTreeMap::new();
         for action in actions {
             match action {
-                Action::Wait(pause) => {
-                    now += pause;
+                Action::Wait(wait) => {
+                    now += wait;
                     model.retain(|_, known| now < known.3 + Duration::from_secs(20));
-                    hearing.handle_timeout(now);
+                    table.handle_timeout(now);
                 }
-                Action::Junk(bytes) => prop_assert_eq!(hearing.handle_packet(now, 1, &bytes), Reaction::Nothing),
-                Action::Question { cluster } => {
-                    let packet = Question::packet(names[usize::from(!cluster)]).unwrap();
-                    let expected = if cluster { Reaction::Asked } else { Reaction::Nothing };
-                    prop_assert_eq!(hearing.handle_packet(now, 1, &packet), expected);
+                Action::Junk(bytes) => prop_assert_eq!(table.handle_packet(now, 1, &bytes), Reaction::Nothing),
+                Action::Query { cluster } => {
+                    let packet = Query::packet(names[usize::from(!cluster)]).unwrap();
+                    let expected = if cluster { Reaction::Queried } else { Reaction::Nothing };
+                    prop_assert_eq!(table.handle_packet(now, 1, &packet), expected);
                 }
                 Action::Beacon { node, generation, revision, address, seed, cluster } => {
                     let address = if address == 0 { String::new() } else { format!("10.0.0.{address}") };
                     let scope = &scopes[usize::from(seed - 1)][usize::from(!cluster)];
-                    let packet = beacon(scope, &who(node, generation, &address), revision);
-                    let said = (generation, revision, address, now);
+                    let packet = beacon(scope, &announcement(node, generation, &address), revision);
+                    let entry = (generation, revision, address, now);
                     let is_genuine = cluster && seed == 1;
-                    let is_newer = |known: &Known| (known.0, known.1) < (said.0, said.1);
-                    let is_repeat = |known: &Known| (known.0, known.1, &known.2) == (said.0, said.1, &said.2);
-                    let believes = is_genuine && model.get(&node).is_none_or(is_newer);
-                    let expected = if believes { Reaction::Changed } else { Reaction::Nothing };
-                    prop_assert_eq!(hearing.handle_packet(now, 1, &packet), expected);
-                    if believes || is_genuine && model.get(&node).is_some_and(is_repeat) {
-                        model.insert(node, said);
+                    let is_newer = |known: &ModelEntry| (known.0, known.1) < (entry.0, entry.1);
+                    let is_repeat = |known: &ModelEntry| (known.0, known.1, &known.2) == (entry.0, entry.1, &entry.2);
+                    let is_accepted = is_genuine && model.get(&node).is_none_or(is_newer);
+                    let expected = if is_accepted { Reaction::Changed } else { Reaction::Nothing };
+                    prop_assert_eq!(table.handle_packet(now, 1, &packet), expected);
+                    if is_accepted || is_genuine && model.get(&node).is_some_and(is_repeat) {
+                        model.insert(node, entry);
                     }
                 }
             }
-            let heard: Vec<_> = hearing.nodes().map(|node| (node.boot.node.to_string(), node.addresses.to_string())).collect();
+            let actual: Vec<_> = table.nodes().map(|node| (node.boot.node.to_string(), node.addresses.to_string())).collect();
             let expected = model.iter().filter(|(_, known)| !known.2.is_empty());
             let expected: Vec<_> = expected.map(|(node, known)| (format!("c{node}"), format!("phalanx://{}", known.2))).collect();
-            prop_assert_eq!(heard, expected);
+            prop_assert_eq!(actual, expected);
             let next = model.values().map(|known| known.3 + Duration::from_secs(20)).min();
-            prop_assert_eq!(hearing.poll_timeout(), next);
+            prop_assert_eq!(table.poll_timeout(), next);
         }
     }
 
     #[test]
-    fn any_bytes_are_a_packet_or_none(
+    fn arbitrary_and_corrupted_packets_are_handled(
         bytes in prop::collection::vec(any::<u8>(), 0..200),
         kind in 0..4_u8,
         at in any::<prop::sample::Index>(),
@@ -320,40 +332,40 @@ proptest! {
         let _ = Packet::decode(&[b"phlx\x01".as_slice(), &[kind], &bytes].concat());
         // A genuine beacon with one flipped bit is rejected.
         let (scope, _) = scope("ours", 1);
-        let mut packet = beacon(&scope, &who(1, 5, "10.0.0.1:7000,[::1]:9"), 3);
+        let mut packet = beacon(&scope, &announcement(1, 5, "10.0.0.1:7000,[::1]:9"), 3);
         let at = at.index(packet.len());
         packet[at] ^= 1 << bit;
-        let mut hearing = Hearing::new(scope);
-        prop_assert_eq!(hearing.handle_packet(start(), 1, &packet), Reaction::Nothing);
-        prop_assert_eq!(hearing.nodes().count(), 0);
+        let mut table = NodeTable::new(scope);
+        prop_assert_eq!(table.handle_packet(start(), 1, &packet), Reaction::Nothing);
+        prop_assert_eq!(table.nodes().count(), 0);
     }
 
     #[test]
-    fn beacons_keep_their_distance_whoever_asks(
+    fn queries_cannot_exceed_the_beacon_rate_limit(
         interval_ms in 100..60_000_u64,
-        questions in prop::collection::vec(0..2_000_u64, 0..200),
+        queries in prop::collection::vec(0..2_000_u64, 0..200),
         seed: u64,
     ) {
         let (interval, entropy) = (Duration::from_millis(interval_ms), Counting(AtomicU32::new(seed as u32)));
-        let (mut speaking, mut now) = (Speaking::new(interval), start());
-        speaking.handle_question(now, &entropy);
-        prop_assert_eq!(speaking.poll_timeout(), None);
-        speaking.begin(now);
+        let (mut schedule, mut now) = (Schedule::new(interval), start());
+        schedule.handle_query(now, &entropy);
+        prop_assert_eq!(schedule.poll_timeout(), None);
+        schedule.begin(now);
         let mut last = None;
-        let pause_min = ANSWER_PAUSE.min(interval / ANSWER_DIVISOR);
-        for pause_ms in questions {
-            let asked = now + Duration::from_millis(pause_ms);
-            while let Some(next) = speaking.poll_timeout().filter(|next| *next <= asked) {
-                prop_assert!(speaking.handle_timeout(next, &entropy));
+        let gap_min = RESPONSE_GAP.min(interval / RESPONSE_GAP_DIVISOR);
+        for wait_ms in queries {
+            let queried_at = now + Duration::from_millis(wait_ms);
+            while let Some(next) = schedule.poll_timeout().filter(|next| *next <= queried_at) {
+                prop_assert!(schedule.handle_timeout(next, &entropy));
                 if let Some(last) = last.replace(next) {
-                    prop_assert!((pause_min..=interval).contains(&(next - last)), "{:?}", next - last);
+                    prop_assert!((gap_min..=interval).contains(&(next - last)), "{:?}", next - last);
                 }
             }
-            now = asked;
-            speaking.handle_question(now, &entropy);
+            now = queried_at;
+            schedule.handle_query(now, &entropy);
             // The response is due soon, unless a beacon was just sent.
-            let soon = (now + ANSWER_SPREAD).max(last.map_or(now, |last| last + pause_min));
-            prop_assert!(speaking.poll_timeout().is_some_and(|next| next <= soon));
+            let soon = (now + RESPONSE_JITTER).max(last.map_or(now, |last| last + gap_min));
+            prop_assert!(schedule.poll_timeout().is_some_and(|next| next <= soon));
         }
     }
 }

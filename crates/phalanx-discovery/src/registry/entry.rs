@@ -30,9 +30,15 @@ impl Entry {
     /// The maximum size of an entry in bytes: 16 addresses of 320 bytes, plus the other fields.
     pub(super) const BYTES_MAX: u64 = 8 * 1_024;
 
-    pub(super) fn new(cluster: Option<String>, who: &Announcement) -> Self {
+    pub(super) fn new(cluster: Option<String>, announcement: &Announcement) -> Self {
         let process = std::process::id();
-        Self { version: VERSION, cluster, boot: who.boot.clone(), addresses: who.addresses.clone(), process }
+        Self {
+            version: VERSION,
+            cluster,
+            boot: announcement.boot.clone(),
+            addresses: announcement.addresses.clone(),
+            process,
+        }
     }
 
     pub(super) fn to_text(&self) -> String {
@@ -73,7 +79,7 @@ impl EntryName {
     }
 
     /// Returns whether this file name matches the boot in `entry`.
-    pub(super) fn is_of(&self, entry: &Entry) -> bool {
+    pub(super) fn matches(&self, entry: &Entry) -> bool {
         self.boot == entry.boot
     }
 }
@@ -128,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_is_json_with_these_fields() {
+    fn entry_json_format_is_stable() {
         let entry = Entry { process: 42, ..Entry::new(Some("c1".into()), &announcement("n-1")) };
         let text = concat!(
             r#"{"version":1,"cluster":"c1","boot":{"node":"n-1","generation":5},"#,
@@ -146,14 +152,14 @@ mod tests {
         let label = "a".repeat(63);
         let address = format!("phalanx://{label}.{label}.{label}.{}.:65535;transport=quic", "a".repeat(61));
         let addresses = vec![address; AddressList::LENGTH_MAX].join(",").parse().unwrap();
-        let who = Announcement { addresses, ..announcement(&"n".repeat(NodeId::LENGTH_MAX)) };
-        let entry = Entry { process: u32::MAX, ..Entry::new(Some("c".repeat(128)), &who) };
+        let largest = Announcement { addresses, ..announcement(&"n".repeat(NodeId::LENGTH_MAX)) };
+        let entry = Entry { process: u32::MAX, ..Entry::new(Some("c".repeat(128)), &largest) };
         assert!(entry.to_text().len() as u64 <= Entry::BYTES_MAX);
     }
 
     proptest! {
         #[test]
-        fn names_survive_their_text(node in "[a-zA-Z0-9._-]{1,64}", generation: u64, nonce: u64) {
+        fn names_round_trip(node in "[a-zA-Z0-9._-]{1,64}", generation: u64, nonce: u64) {
             let boot = Boot { node: node.parse().unwrap(), generation: Generation::from_u64(generation) };
             let name = EntryName::new(boot, nonce);
             prop_assert!(name.unfinished().to_string().len() <= 255);
@@ -163,14 +169,14 @@ mod tests {
         }
 
         #[test]
-        fn foreign_names_are_refused(text in "\\PC{0,40}|\\.?[a-z]{0,3}@?[0-9a-f]{15,17}\\.[0-9a-f+]{15,17}\\.phalanx(\\.new)?") {
+        fn only_canonical_names_are_parsed(text in "\\PC{0,40}|\\.?[a-z]{0,3}@?[0-9a-f]{15,17}\\.[0-9a-f+]{15,17}\\.phalanx(\\.new)?") {
             if let Ok(name) = text.parse::<EntryName>() {
                 prop_assert_eq!(name.to_string(), text);
             }
         }
 
         #[test]
-        fn any_bytes_are_an_entry_or_none(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+        fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             let _ = Entry::from_text(&bytes);
         }
     }

@@ -4,9 +4,9 @@
 //! A killed process leaves no live entry: each node holds a lock on its file, which the kernel releases when
 //! the process exits.
 
+mod directory;
 mod entry;
-mod folder;
-mod own;
+mod own_entry;
 mod scan;
 
 use std::collections::BTreeMap;
@@ -17,23 +17,23 @@ use std::time::Duration;
 use phalanx_base::{Address, Entropy, Generation};
 use tokio::task::spawn_blocking;
 
-use crate::watched::{Stamp, Watched};
+use crate::watched_path::{FileVersion, WatchedPath};
 use crate::{
     Announcement, Attempt, BoxFuture, Candidates, Discover, DiscoverContext, DiscoverError, DynDiscover,
     Refresh, StaticPeers, StrategyAddress, StrategyError,
 };
 
+use directory::DirectoryError;
 use entry::Entry;
-use folder::FolderError;
-use own::OwnEntry;
+use own_entry::OwnEntry;
 use scan::{Scan, scan};
 
 /// How often [`Discover::changed`] polls the directory. It is short so that a cluster on one machine forms
 /// quickly.
-const LOOK_PAUSE: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How often a published node checks that its entry still exists.
-const CHECK_PAUSE: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A strategy in which the control nodes of one machine publish themselves in a shared directory.
 ///
@@ -64,29 +64,29 @@ const CHECK_PAUSE: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub struct Registry {
     /// The directories to search. A node is published in the first writable one.
-    folders: Vec<Watched>,
+    directories: Vec<WatchedPath>,
     refresh: Refresh,
 }
 
 /// The error when no registry directory is usable, with the reason for each.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
-struct NoFolder(Vec<FolderError>);
+struct NoUsableDirectory(Vec<DirectoryError>);
 
 impl Registry {
     /// Creates a registry that uses the default directories.
     #[must_use]
     pub fn new() -> Self {
         Self {
-            folders: folder::defaults().into_iter().map(Watched::new).collect(),
+            directories: directory::defaults().into_iter().map(WatchedPath::new).collect(),
             refresh: Refresh::default(),
         }
     }
 
     /// Creates a registry that uses the given directory.
     #[must_use]
-    pub fn at(folder: impl Into<PathBuf>) -> Self {
-        Self { folders: vec![Watched::new(folder.into())], refresh: Refresh::default() }
+    pub fn at(directory: impl Into<PathBuf>) -> Self {
+        Self { directories: vec![WatchedPath::new(directory.into())], refresh: Refresh::default() }
     }
 
     /// Sets how often the lookup is repeated until the cluster has formed.
@@ -97,38 +97,44 @@ impl Registry {
 
     /// Returns the live entries of the context's cluster in one directory, and records the attempt in the
     /// journal.
-    async fn look(&self, folder: &Watched, context: &DiscoverContext) -> Result<Vec<Entry>, FolderError> {
-        let path = folder.path().to_owned();
-        let looked = spawn_blocking(move || (Stamp::of(&path), look(&path))).await;
-        let ended = |error| FolderError::Io(folder.path().to_owned(), std::io::Error::other(error));
-        let (stamp, looked) = looked.map_err(ended)?;
-        folder.note(stamp);
+    async fn lookup(
+        &self,
+        directory: &WatchedPath,
+        context: &DiscoverContext,
+    ) -> Result<Vec<Entry>, DirectoryError> {
+        let path = directory.path().to_owned();
+        let scanned = spawn_blocking(move || (FileVersion::of(&path), scan_if_exists(&path))).await;
+        let join_error =
+            |error| DirectoryError::Io(directory.path().to_owned(), std::io::Error::other(error));
+        let (version, scanned) = scanned.map_err(join_error)?;
+        directory.update(version);
         let cluster = context.cluster.as_ref().map(|cluster| cluster.id.as_str());
         let is_ours = |entry: &Entry| cluster.is_none_or(|id| entry.cluster.as_deref() == Some(id));
         context.tried(|| Attempt {
             kind: "registry",
-            name: folder.path().display().to_string(),
-            outcome: match &looked {
+            name: directory.path().display().to_string(),
+            outcome: match &scanned {
                 Ok(scan) => Ok(lines(scan, is_ours)),
                 Err(error) => Err(error.to_string()),
             },
         });
-        Ok(looked?.living.into_iter().filter(is_ours).collect())
+        Ok(scanned?.live.into_iter().filter(is_ours).collect())
     }
 
     /// Publishes `entry` in the first writable directory.
     async fn publish(&self, entry: &Entry, entropy: &Arc<dyn Entropy>) -> Result<OwnEntry, DiscoverError> {
-        let folders: Vec<_> = self.folders.iter().map(|folder| folder.path().to_owned()).collect();
+        let directories: Vec<_> =
+            self.directories.iter().map(|directory| directory.path().to_owned()).collect();
         let (entry, entropy) = (entry.clone(), entropy.clone());
         let published = spawn_blocking(move || {
-            let mut refused = Vec::new();
-            for folder in folders {
-                match publish(&folder, &entry, entropy.as_ref()) {
+            let mut errors = Vec::new();
+            for directory in directories {
+                match publish(&directory, &entry, entropy.as_ref()) {
                     Ok(own) => return Ok(own),
-                    Err(error) => refused.push(error),
+                    Err(error) => errors.push(error),
                 }
             }
-            Err(NoFolder(refused))
+            Err(NoUsableDirectory(errors))
         });
         published.await.map_err(DiscoverError::other)?.map_err(DiscoverError::other)
     }
@@ -140,27 +146,28 @@ impl Default for Registry {
     }
 }
 
-fn publish(folder: &Path, entry: &Entry, entropy: &dyn Entropy) -> Result<OwnEntry, FolderError> {
-    folder::make(folder)?;
-    OwnEntry::publish(folder, entry, entropy).map_err(|error| FolderError::Io(folder.to_owned(), error))
+fn publish(directory: &Path, entry: &Entry, entropy: &dyn Entropy) -> Result<OwnEntry, DirectoryError> {
+    directory::create(directory)?;
+    OwnEntry::publish(directory, entry, entropy)
+        .map_err(|error| DirectoryError::Io(directory.to_owned(), error))
 }
 
 /// Checks and scans a registry directory. A missing directory is treated as empty, because no node has
 /// published anything yet.
-fn look(folder: &Path) -> Result<Scan, FolderError> {
-    match folder::check(folder)? {
+fn scan_if_exists(directory: &Path) -> Result<Scan, DirectoryError> {
+    match directory::check(directory)? {
         false => Ok(Scan::default()),
-        true => scan(folder).map_err(|error| FolderError::Io(folder.to_owned(), error)),
+        true => scan(directory).map_err(|error| DirectoryError::Io(directory.to_owned(), error)),
     }
 }
 
 /// Formats the live and skipped entries of a scan as lines for the journal.
 fn lines(scan: &Scan, is_ours: impl Fn(&Entry) -> bool) -> Vec<String> {
-    let living = scan.living.iter().map(|entry| {
-        let stranger = if is_ours(entry) { "" } else { " (another cluster)" };
-        format!("{} at {}, process {}{stranger}", entry.boot, entry.addresses, entry.process)
+    let live = scan.live.iter().map(|entry| {
+        let suffix = if is_ours(entry) { "" } else { " (another cluster)" };
+        format!("{} at {}, process {}{suffix}", entry.boot, entry.addresses, entry.process)
     });
-    living.chain(scan.passed_over.iter().cloned()).collect()
+    live.chain(scan.skipped.iter().cloned()).collect()
 }
 
 /// Returns the addresses of all entries, sorted by node name. If two boots of one node are running, only the
@@ -182,15 +189,15 @@ fn addresses(entries: Vec<Entry>) -> Vec<Address> {
 
 impl Discover for Registry {
     async fn find(&self, context: &DiscoverContext) -> Result<Candidates, DiscoverError> {
-        let (mut entries, mut refused) = (Vec::new(), Vec::new());
-        for folder in &self.folders {
-            match self.look(folder, context).await {
+        let (mut entries, mut errors) = (Vec::new(), Vec::new());
+        for directory in &self.directories {
+            match self.lookup(directory, context).await {
                 Ok(found) => entries.extend(found),
-                Err(error) => refused.push(error),
+                Err(error) => errors.push(error),
             }
         }
-        if refused.len() == self.folders.len() {
-            return Err(DiscoverError::other(NoFolder(refused)));
+        if errors.len() == self.directories.len() {
+            return Err(DiscoverError::other(NoUsableDirectory(errors)));
         }
         // Addresses may contain host names, which `StaticPeers` resolves.
         let mut found = addresses(entries);
@@ -199,31 +206,31 @@ impl Discover for Registry {
     }
 
     async fn changed(&self, _: &DiscoverContext) {
-        let folders = self.folders.iter().map(|folder| Box::pin(folder.changed(LOOK_PAUSE)));
-        futures_util::future::select_all(folders).await;
+        let directories = self.directories.iter().map(|directory| Box::pin(directory.changed(POLL_INTERVAL)));
+        futures_util::future::select_all(directories).await;
     }
 
     async fn announce(
         &self,
         context: &DiscoverContext,
-        who: &Announcement,
+        announcement: &Announcement,
         mut withdrawn: BoxFuture<'_, ()>,
     ) -> Result<(), DiscoverError> {
-        let entry = Entry::new(context.cluster.as_ref().map(|cluster| cluster.id.clone()), who);
+        let entry = Entry::new(context.cluster.as_ref().map(|cluster| cluster.id.clone()), announcement);
         let mut own = self.publish(&entry, &context.entropy).await?;
         loop {
             tokio::select! {
                 biased;
                 () = &mut withdrawn => break,
-                () = tokio::time::sleep(CHECK_PAUSE) => {}
+                () = tokio::time::sleep(CHECK_INTERVAL) => {}
             }
-            let (kept, is_there) = spawn_blocking(move || {
-                let is_there = own.is_there();
-                (own, is_there)
+            let (kept, exists) = spawn_blocking(move || {
+                let exists = own.exists();
+                (own, exists)
             })
             .await
             .map_err(DiscoverError::other)?;
-            own = if is_there { kept } else { self.publish(&entry, &context.entropy).await? };
+            own = if exists { kept } else { self.publish(&entry, &context.entropy).await? };
         }
         spawn_blocking(move || own.remove()).await.map_err(DiscoverError::other)
     }
@@ -241,7 +248,7 @@ pub(crate) fn from_address(address: &mut StrategyAddress) -> Result<DynDiscover,
         _ => {
             let example = "phalanx://;discover=registry or phalanx:///path;discover=registry";
             return Err(address
-                .wrong(format!("the registry is local to this machine and takes no host: use {example}")));
+                .invalid(format!("the registry is local to this machine and takes no host: use {example}")));
         }
     };
     Ok(DynDiscover::new(registry.refresh(address.take_refresh()?)))

@@ -20,32 +20,32 @@ const ENTRIES_MAX: usize = 4_096;
 #[derive(Debug, Default)]
 pub(super) struct Scan {
     /// The entries whose processes are running, sorted by node name.
-    pub(super) living: Vec<Entry>,
+    pub(super) live: Vec<Entry>,
     /// A journal line for each entry that was skipped, with the reason.
-    pub(super) passed_over: Vec<String>,
+    pub(super) skipped: Vec<String>,
 }
 
 /// Scans a registry directory that has already been checked.
-pub(super) fn scan(folder: &Path) -> io::Result<Scan> {
+pub(super) fn scan(directory: &Path) -> io::Result<Scan> {
     let mut names = Vec::new();
-    let mut files = std::fs::read_dir(folder)?;
+    let mut files = std::fs::read_dir(directory)?;
     for file in files.by_ref().take(NAMES_MAX) {
         let name = file?.file_name();
         names.extend(name.to_str().and_then(|name| name.parse::<EntryName>().ok()));
     }
     let mut scan = Scan::default();
     if files.next().is_some() || names.len() > ENTRIES_MAX {
-        tracing::warn!(folder = %folder.display(), "the registry directory has too many files, so some nodes may not be found; clean it up");
-        scan.passed_over.push("too many files to scan: clean up the directory".to_owned());
+        tracing::warn!(folder = %directory.display(), "the registry directory has too many files, so some nodes may not be found; clean it up");
+        scan.skipped.push("too many files to scan: clean up the directory".to_owned());
     }
     for name in names.into_iter().take(ENTRIES_MAX) {
-        match examine(&folder.join(name.to_string()), &name) {
-            Ok(entry) => scan.living.push(entry),
-            Err(why) => scan.passed_over.push(format!("{name}: {why}")),
+        match examine(&directory.join(name.to_string()), &name) {
+            Ok(entry) => scan.live.push(entry),
+            Err(why) => scan.skipped.push(format!("{name}: {why}")),
         }
     }
     // Directory order is arbitrary.
-    scan.living.sort_by(|a, b| (&a.boot, a.process).cmp(&(&b.boot, b.process)));
+    scan.live.sort_by(|a, b| (&a.boot, a.process).cmp(&(&b.boot, b.process)));
     Ok(scan)
 }
 
@@ -64,7 +64,7 @@ fn examine(path: &Path, name: &EntryName) -> Result<Entry, &'static str> {
     };
     if !name.is_finished() {
         return Err(match is_dead {
-            true => removed(path),
+            true => remove_stale(path),
             false => "is being written",
         });
     }
@@ -73,11 +73,11 @@ fn examine(path: &Path, name: &EntryName) -> Result<Entry, &'static str> {
     if text.len() as u64 > Entry::BYTES_MAX {
         return Err("is too long to be an entry");
     }
-    let entry = Entry::from_text(&text).filter(|entry| name.is_of(entry));
+    let entry = Entry::from_text(&text).filter(|entry| name.matches(entry));
     match (entry, is_dead) {
         (None, _) => Err("is not an entry that this version can read"),
         (Some(entry), false) => Ok(entry),
-        (Some(_), true) => Err(removed(path)),
+        (Some(_), true) => Err(remove_stale(path)),
     }
 }
 
@@ -88,7 +88,7 @@ fn open(path: &Path) -> rustix::io::Result<File> {
 }
 
 /// Removes the entry of a process that has exited, and returns the reason for the journal.
-fn removed(path: &Path) -> &'static str {
+fn remove_stale(path: &Path) -> &'static str {
     match std::fs::remove_file(path) {
         Ok(()) => "its process has exited: removed",
         // In a directory shared between users, each can remove only their own files.

@@ -110,14 +110,14 @@ impl ResolveError {
     /// Returns the short form of this error for the journal, where the query is shown next to it.
     pub(crate) fn outcome(&self) -> String {
         match self {
-            Self::NotFound { .. } | Self::NoRecords { .. } => NO.to_owned(),
+            Self::NotFound { .. } | Self::NoRecords { .. } => NO_SUCH_RECORD.to_owned(),
             Self::Failed { reason, .. } | Self::NoAnswer { reason, .. } => reason.clone(),
         }
     }
 }
 
 /// The journal text for a negative DNS answer.
-const NO: &str = "no such record";
+const NO_SUCH_RECORD: &str = "no such record";
 
 /// The results of the A and AAAA queries for one name. Each is a list of addresses, which is empty for a
 /// negative answer, or the error of a failed query.
@@ -159,8 +159,8 @@ impl IpAnswers {
     /// # Errors If neither family has an address, returns the error of a failed query, or
     /// [`ResolveError::NotFound`] if both answers were negative.
     pub fn joined(self, name: &DnsName) -> Result<Vec<IpAddr>, ResolveError> {
-        let (v4, v4_failure) = taken(self.v4);
-        let (v6, v6_failure) = taken(self.v6);
+        let (v4, v4_failure) = into_parts(self.v4);
+        let (v6, v6_failure) = into_parts(self.v6);
         let ips: Vec<_> = v4.into_iter().map(IpAddr::from).chain(v6.into_iter().map(IpAddr::from)).collect();
         match v4_failure.or(v6_failure) {
             _ if !ips.is_empty() => Ok(ips),
@@ -172,13 +172,13 @@ impl IpAnswers {
 
 fn lines<T: ToString>(answer: &Result<Vec<T>, ResolveError>) -> Result<Vec<String>, String> {
     match answer {
-        Ok(ips) if ips.is_empty() => Err(NO.to_owned()),
+        Ok(ips) if ips.is_empty() => Err(NO_SUCH_RECORD.to_owned()),
         Ok(ips) => Ok(ips.iter().map(T::to_string).collect()),
         Err(error) => Err(error.outcome()),
     }
 }
 
-fn taken<T>(answer: Result<Vec<T>, ResolveError>) -> (Vec<T>, Option<ResolveError>) {
+fn into_parts<T>(answer: Result<Vec<T>, ResolveError>) -> (Vec<T>, Option<ResolveError>) {
     match answer {
         Ok(ips) => (ips, None),
         Err(failure) => (Vec::new(), Some(failure)),
@@ -190,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn families_are_taken_apart_and_joined() {
+    fn families_are_split_and_joined() {
         let name = DnsName::new("a.test").unwrap();
         let (v4, v6): (IpAddr, IpAddr) = ([10, 0, 0, 1].into(), Ipv6Addr::LOCALHOST.into());
         let split = IpAnswers::split(Ok(vec![v6, v4]));
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_resolver_of_addresses_knows_no_records() {
+    async fn default_resolver_methods_report_no_records() {
         struct Addresses;
         impl Resolver for Addresses {
             fn resolve<'a>(&'a self, name: &'a DnsName) -> BoxFuture<'a, Result<Vec<IpAddr>, ResolveError>> {
@@ -214,9 +214,9 @@ mod tests {
             }
         }
         let owner = RecordName::new("_phx._udp.a.test").unwrap();
-        let no = Addresses.srv(&owner).await.unwrap_err();
-        assert!(no.is_no());
-        assert!(no.to_string().starts_with("_phx._udp.a.test has no SRV record"), "{no}");
+        let error = Addresses.srv(&owner).await.unwrap_err();
+        assert!(error.is_no());
+        assert!(error.to_string().starts_with("_phx._udp.a.test has no SRV record"), "{error}");
         assert!(Addresses.naptr(&owner).await.unwrap_err().is_no());
         assert!(!Addresses.is_local(&DnsName::new("a.test").unwrap()));
     }

@@ -29,12 +29,12 @@ impl RecordName {
     pub fn new(name: &str) -> Result<Self, RecordNameError> {
         let relative = name.strip_suffix('.').unwrap_or(name);
         let allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
-        let label_is_good = |label: &str| {
+        let is_valid_label = |label: &str| {
             (1..=DnsName::LABEL_LENGTH_MAX).contains(&label.len())
                 && !label.starts_with('-')
                 && label.bytes().all(allowed)
         };
-        if relative.len() <= DnsName::LENGTH_MAX && relative.split('.').all(label_is_good) {
+        if relative.len() <= DnsName::LENGTH_MAX && relative.split('.').all(is_valid_label) {
             Ok(Self(name.to_ascii_lowercase()))
         } else {
             Err(RecordNameError(name.chars().take(80).collect()))
@@ -92,27 +92,27 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn names_of_records_are_checked() {
+    fn record_names_are_validated() {
         let domain = DnsName::new("Example.org.").unwrap();
         assert_eq!(RecordName::below("_PHX._udp", &domain).unwrap().as_str(), "_phx._udp.example.org.");
         assert_eq!(RecordName::new("_odd_-.7.x").unwrap().to_string(), "_odd_-.7.x");
         let long = ["a".repeat(63), "b".repeat(63), "c".repeat(63), "d".repeat(61)].join(".");
         let longest = DnsName::new(&long).unwrap();
         assert!(RecordName::new(&long).is_ok() && RecordName::below("_phx._udp", &longest).is_err());
-        for wrong in ["", ".", "a..b", "-a", "a b", "bücher", "a\\.b", "*", &"a".repeat(64)] {
-            assert!(RecordName::new(wrong).is_err(), "{wrong}");
+        for invalid in ["", ".", "a..b", "-a", "a b", "bücher", "a\\.b", "*", &"a".repeat(64)] {
+            assert!(RecordName::new(invalid).is_err(), "{invalid}");
         }
     }
 
     proptest! {
         #[test]
-        fn every_host_name_is_one(name in "[a-z]([a-z0-9-]{0,6}[a-z0-9])?(\\.[a-z]([a-z0-9-]{0,6}[a-z0-9])?){0,3}\\.?") {
+        fn every_host_name_is_a_record_name(name in "[a-z]([a-z0-9-]{0,6}[a-z0-9])?(\\.[a-z]([a-z0-9-]{0,6}[a-z0-9])?){0,3}\\.?") {
             let host = DnsName::new(&name).unwrap();
             prop_assert_eq!(RecordName::from(host), RecordName::new(&name).unwrap());
         }
 
         #[test]
-        fn any_text_is_one_or_refused(text in "\\PC{0,300}") {
+        fn accepted_names_round_trip(text in "\\PC{0,300}") {
             if let Ok(name) = RecordName::new(&text) {
                 prop_assert_eq!(RecordName::new(name.as_str()), Ok(name));
             }

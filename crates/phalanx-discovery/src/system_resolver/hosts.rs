@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use phalanx_base::DnsName;
 
-use crate::odd_lines::OddLine;
+use crate::invalid_lines::InvalidLine;
 
 /// The maximum number of bytes to read from the hosts file: ten times the size of a long ad-blocking list.
 const BYTES_MAX: u64 = 64 << 20;
@@ -31,28 +31,30 @@ pub(super) fn read(path: &Path) -> io::Result<Vec<u8>> {
 
 /// Returns the addresses that a hosts file lists for `name`, in order, and the lines that do not start with
 /// an IP address.
-pub(super) fn addresses(text: &[u8], name: &DnsName) -> (Vec<IpAddr>, Vec<OddLine>) {
+pub(super) fn addresses(text: &[u8], name: &DnsName) -> (Vec<IpAddr>, Vec<InvalidLine>) {
     let name = without_dot(name.as_str().as_bytes());
-    let (mut found, mut odd) = (Vec::new(), Vec::new());
+    let (mut found, mut invalid) = (Vec::new(), Vec::new());
     let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text);
     for (number, line) in (1..).zip(text.split(|byte| *byte == b'\n')) {
-        let said = line.split(|byte| *byte == b'#').next().unwrap_or_default();
-        let mut words = said.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
-        let Some(first) = words.next() else { continue };
+        let content = line.split(|byte| *byte == b'#').next().unwrap_or_default();
+        let mut fields = content.split(u8::is_ascii_whitespace).filter(|field| !field.is_empty());
+        let Some(first) = fields.next() else { continue };
         match std::str::from_utf8(first).ok().and_then(|first| first.parse().ok()) {
-            Some(ip) if words.any(|word| without_dot(word).eq_ignore_ascii_case(name)) => found.push(ip),
+            Some(ip) if fields.any(|field| without_dot(field).eq_ignore_ascii_case(name)) => found.push(ip),
             Some(_) => {}
             // macOS has `fe80::1%lo0 localhost`, which is valid but useless for reaching a peer.
             None if has_zone(first) => {}
-            None => odd.push(OddLine::new(number, said, &"the line does not start with an IP address")),
+            None => {
+                invalid.push(InvalidLine::new(number, content, &"the line does not start with an IP address"))
+            }
         }
     }
-    (found, odd)
+    (found, invalid)
 }
 
 /// Returns whether `field` is an IPv6 address with a zone, such as `fe80::1%lo0`.
-pub(super) fn has_zone(word: &[u8]) -> bool {
-    let text = std::str::from_utf8(word).unwrap_or_default();
+pub(super) fn has_zone(field: &[u8]) -> bool {
+    let text = std::str::from_utf8(field).unwrap_or_default();
     text.split_once('%').is_some_and(|(ip, _)| ip.parse::<Ipv6Addr>().is_ok())
 }
 
@@ -67,26 +69,30 @@ mod tests {
 
     /// A hosts file with real-world defects: a byte order mark, Latin-1, a typo, a zone, a comment and a CRLF
     /// line ending.
-    const ODD: &[u8] =
+    const MESSY_HOSTS: &[u8] =
         b"\xef\xbb\xbf127.0.0.1 localhost\r\n10.0.0.256 typo nas\n# B\xfcro\n10.0.0.7 b\xfcro nas #b\n\
          fe80::1%lo0 nas\n<<<<<<< HEAD\n\t10.0.0.8\tMedia-1.Example. media_1\nfd00::8 media_1\n10.0.0.9";
 
     #[test]
-    fn an_odd_line_costs_itself_only() {
-        let of = |name: &str| {
-            let (found, odd) = addresses(ODD, &name.parse().unwrap());
-            assert_eq!(odd.iter().map(|odd| odd.number).collect::<Vec<_>>(), [2, 6], "{odd:?}");
+    fn invalid_line_does_not_affect_others() {
+        let lookup = |name: &str| {
+            let (found, invalid) = addresses(MESSY_HOSTS, &name.parse().unwrap());
+            assert_eq!(
+                invalid.iter().map(|invalid| invalid.number).collect::<Vec<_>>(),
+                [2, 6],
+                "{invalid:?}"
+            );
             found.iter().map(IpAddr::to_string).collect::<Vec<_>>()
         };
-        assert_eq!(of("localhost"), ["127.0.0.1"]);
-        assert_eq!(of("nas."), ["10.0.0.7"]);
-        assert_eq!(of("media-1.example"), ["10.0.0.8"]);
-        assert_eq!(of("media"), [""; 0]);
+        assert_eq!(lookup("localhost"), ["127.0.0.1"]);
+        assert_eq!(lookup("nas."), ["10.0.0.7"]);
+        assert_eq!(lookup("media-1.example"), ["10.0.0.8"]);
+        assert_eq!(lookup("media"), [""; 0]);
     }
 
     proptest! {
         #[test]
-        fn whatever_stands_around_it_a_line_is_found(
+        fn valid_line_is_found_among_arbitrary_bytes(
             before in proptest::collection::vec(any::<u8>(), 0..80),
             after: Vec<u8>,
         ) {

@@ -25,7 +25,7 @@ use hickory_resolver::proto::rr::{Name, RData, RecordType};
 use phalanx_base::DnsName;
 use tokio::time::timeout;
 
-use crate::odd_lines::OddLines;
+use crate::invalid_lines::InvalidLineLog;
 use crate::{BoxFuture, IpAnswers, NaptrRecord, RecordName, ResolveError, Resolver, SrvRecord};
 use servers::Servers;
 
@@ -49,7 +49,7 @@ const ANSWERS_MAX: usize = 1024;
 
 /// The maximum number of concurrent queries per name server: eight hosts with eight names each, for both
 /// address families.
-const QUESTIONS_MAX: usize = 128;
+const QUERIES_MAX: usize = 128;
 
 /// The maximum length of a CNAME chain to follow for SRV records. Hickory follows CNAMEs for other record
 /// types itself.
@@ -66,22 +66,22 @@ const ALIASES_MAX: usize = 8;
 pub struct SystemResolver {
     /// The name servers to query instead of the system's.
     servers: Option<Vec<SocketAddr>>,
-    hosts: MachineFile,
+    hosts: ConfigFile,
     #[cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "some platforms have no resolv.conf"))]
-    resolv_conf: MachineFile,
+    resolv_conf: ConfigFile,
     /// The name server clients, created on first use. A node that uses only IP addresses needs none.
     dns: Mutex<Option<Servers>>,
 }
 
 /// A system configuration file, and its invalid lines that have already been logged.
-struct MachineFile {
+struct ConfigFile {
     path: PathBuf,
-    odd: OddLines,
+    invalid_lines: InvalidLineLog,
 }
 
-impl From<PathBuf> for MachineFile {
+impl From<PathBuf> for ConfigFile {
     fn from(path: PathBuf) -> Self {
-        Self { path, odd: OddLines::default() }
+        Self { path, invalid_lines: InvalidLineLog::default() }
     }
 }
 
@@ -123,28 +123,28 @@ impl SystemResolver {
             return Ok(dns.clone());
         }
         let (config, mut options) = match &self.servers {
-            None => self.set_up()?,
-            Some(servers) => (only(servers), ResolverOpts::default()),
+            None => self.system_config()?,
+            Some(servers) => (config_for_servers(servers), ResolverOpts::default()),
         };
         // `hosts_file` reads the hosts file instead, at each lookup.
         options.use_hosts_file = ResolveHosts::Never;
         options.negative_max_ttl = Some(NEGATIVE_TTL_MAX);
         options.cache_size = CACHE_SIZE;
-        options.max_active_requests = QUESTIONS_MAX;
+        options.max_active_requests = QUERIES_MAX;
         Ok(dns.insert(Servers::new(&config, &options)?).clone())
     }
 
     /// Reads this machine's name servers and search list from `resolv.conf`.
     #[cfg(all(unix, not(any(target_os = "android", target_vendor = "apple"))))]
-    fn set_up(&self) -> Result<(ResolverConfig, ResolverOpts), NetError> {
-        let MachineFile { path, odd } = &self.resolv_conf;
+    fn system_config(&self) -> Result<(ResolverConfig, ResolverOpts), NetError> {
+        let ConfigFile { path, invalid_lines } = &self.resolv_conf;
         // The C library treats a missing file as empty.
         let text = hosts::read(path).unwrap_or_else(|error| {
             tracing::debug!(file = %path.display(), %error, "cannot read the name server configuration");
             Vec::new()
         });
         let (usable, lines) = resolv_conf::usable(&text);
-        odd.tell(path, lines);
+        invalid_lines.report(path, lines);
         hickory_resolver::system_conf::parse_resolv_conf(usable)
     }
 
@@ -155,7 +155,7 @@ impl SystemResolver {
     }
 
     /// Makes the next lookup read the system's DNS configuration again.
-    fn forget_dns(&self) {
+    fn reset_dns(&self) {
         if self.servers.is_none() {
             *self.dns.lock().unwrap_or_else(PoisonError::into_inner) = None;
         }
@@ -166,10 +166,10 @@ impl SystemResolver {
         if self.servers.is_some() {
             return Vec::new();
         }
-        let MachineFile { path, odd } = &self.hosts;
+        let ConfigFile { path, invalid_lines } = &self.hosts;
         let Ok(text) = hosts::read(path) else { return Vec::new() };
         let (found, lines) = hosts::addresses(&text, name);
-        odd.tell(path, lines);
+        invalid_lines.report(path, lines);
         found
     }
 
@@ -193,7 +193,7 @@ impl SystemResolver {
             v6: v6.map(|ips| ips.into_iter().filter_map(ipv6).collect()).map_err(fail),
         };
         if answers.clone().joined(name).is_err_and(|error| !error.is_no()) {
-            self.forget_dns();
+            self.reset_dns();
         }
         answers
     }
@@ -213,12 +213,12 @@ impl SystemResolver {
             Ok(Ok(found)) => found,
             Ok(Err(error)) if error.is_no_records_found() => Vec::new(),
             Ok(Err(error)) => {
-                self.forget_dns();
+                self.reset_dns();
                 return Err(fail(error.to_string()));
             }
             Err(_) => {
-                self.forget_dns();
-                return Err(fail(late()));
+                self.reset_dns();
+                return Err(fail(timeout_message()));
             }
         };
         let records: Vec<_> = found.iter().filter_map(read).take(ANSWERS_MAX).collect();
@@ -278,7 +278,7 @@ impl std::fmt::Debug for SystemResolver {
 }
 
 /// Returns a resolver configuration that has only these name servers.
-fn only(servers: &[SocketAddr]) -> ResolverConfig {
+fn config_for_servers(servers: &[SocketAddr]) -> ResolverConfig {
     let server = |server: &SocketAddr| {
         let connections = [ConnectionConfig::udp(), ConnectionConfig::tcp()].map(|mut connection| {
             connection.port = server.port();
@@ -320,7 +320,7 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-fn late() -> String {
+fn timeout_message() -> String {
     format!("no answer within {} s", LOOKUP_TIME_MAX.as_secs())
 }
 
@@ -335,7 +335,7 @@ async fn one_family(lookup: impl Future<Output = Result<Lookup, NetError>>) -> R
         Ok(Ok(lookup)) => Ok(addresses(&lookup).take(ANSWERS_MAX).collect()),
         Ok(Err(error)) if error.is_no_records_found() => Ok(Vec::new()),
         Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err(late()),
+        Err(_) => Err(timeout_message()),
     }
 }
 
@@ -349,18 +349,18 @@ where
     F: Future<Output = Result<Lookup, NetError>>,
 {
     let (v4, v6) = (pin!(one_family(lookup(RecordType::A))), pin!(one_family(lookup(RecordType::AAAA))));
-    let late = || Err("no answer".to_owned());
+    let timed_out = || Err("no answer".to_owned());
     let grace = |first: &Result<Vec<IpAddr>, String>| match first {
         Ok(ips) if !ips.is_empty() => SECOND_FAMILY_GRACE,
         _ => LOOKUP_TIME_MAX,
     };
     match select(v4, v6).await {
         Either::Left((v4, v6)) => {
-            let v6 = timeout(grace(&v4), v6).await.unwrap_or_else(|_| late());
+            let v6 = timeout(grace(&v4), v6).await.unwrap_or_else(|_| timed_out());
             (v4, v6)
         }
         Either::Right((v6, v4)) => {
-            let v4 = timeout(grace(&v6), v4).await.unwrap_or_else(|_| late());
+            let v4 = timeout(grace(&v6), v4).await.unwrap_or_else(|_| timed_out());
             (v4, v6)
         }
     }

@@ -24,7 +24,7 @@ const SERVERS_MAX: usize = 8;
 
 /// How long to wait for the other name servers after a negative answer. A recursive server has usually
 /// answered by then, and one that is down must not delay a cluster.
-const NO_GRACE: Duration = Duration::from_secs(2);
+const NEGATIVE_ANSWER_GRACE: Duration = Duration::from_secs(2);
 
 /// One resolver for each configured name server. Cheap to clone.
 #[derive(Clone)]
@@ -49,27 +49,27 @@ impl Servers {
 }
 
 /// Returns the first answer that has records. If there is none, prefers a negative answer to a failure.
-async fn best<F>(asked: impl Iterator<Item = F>) -> Result<Lookup, NetError>
+async fn best<F>(queries: impl Iterator<Item = F>) -> Result<Lookup, NetError>
 where
     F: Future<Output = Result<Lookup, NetError>>,
 {
-    let mut under_way: FuturesUnordered<F> = asked.collect();
-    let (mut no, mut failure) = (None, None);
+    let mut in_flight: FuturesUnordered<F> = queries.collect();
+    let (mut negative, mut failure) = (None, None);
     let mut grace = pin!(sleep_until(Instant::now()));
     loop {
         tokio::select! {
             biased;
-            answer = under_way.next() => match answer {
-                None => return Err(no.or(failure).unwrap_or(NetError::NoConnections)),
+            answer = in_flight.next() => match answer {
+                None => return Err(negative.or(failure).unwrap_or(NetError::NoConnections)),
                 Some(Ok(lookup)) => return Ok(lookup),
                 Some(Err(error)) if !error.is_no_records_found() => drop(failure.get_or_insert(error)),
-                Some(Err(_)) if no.is_some() => {}
+                Some(Err(_)) if negative.is_some() => {}
                 Some(Err(error)) => {
-                    no = Some(error);
-                    grace.as_mut().reset(Instant::now() + NO_GRACE);
+                    negative = Some(error);
+                    grace.as_mut().reset(Instant::now() + NEGATIVE_ANSWER_GRACE);
                 }
             },
-            () = &mut grace, if no.is_some() => return Err(no.unwrap_or(NetError::NoConnections)),
+            () = &mut grace, if negative.is_some() => return Err(negative.unwrap_or(NetError::NoConnections)),
         }
     }
 }
@@ -81,7 +81,7 @@ mod tests {
     use hickory_resolver::proto::op::{Query, ResponseCode};
 
     /// Simulates a name server that gives `answer` after `after_ms` milliseconds.
-    async fn say(after_ms: u64, answer: &str) -> Result<Lookup, NetError> {
+    async fn respond(after_ms: u64, answer: &str) -> Result<Lookup, NetError> {
         tokio::time::sleep(Duration::from_millis(after_ms)).await;
         match answer {
             "yes" => Ok(Lookup::new_with_max_ttl(Query::new(), [])),
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn no_other_answer_hides_a_yes_and_no_dead_server_holds_up_a_no() {
+    async fn positive_answer_wins_and_dead_server_delays_negative_answer_briefly() {
         for (answers, expected, after_ms) in [
             (&[(1, "no"), (900, "yes")][..], "yes", 900),
             (&[(1, "refused"), (4_000, "yes")], "yes", 4_000),
@@ -101,13 +101,13 @@ mod tests {
             (&[(7, "no")], "no", 7),
         ] {
             let begin = Instant::now();
-            let answer = best(answers.iter().map(|(after_ms, answer)| say(*after_ms, answer))).await;
-            let said = match answer {
+            let answer = best(answers.iter().map(|(after_ms, answer)| respond(*after_ms, answer))).await;
+            let actual = match answer {
                 Ok(_) => "yes",
                 Err(error) if error.is_no_records_found() => "no",
                 Err(_) => "refused",
             };
-            assert_eq!((said, begin.elapsed().as_millis()), (expected, after_ms), "{answers:?}");
+            assert_eq!((actual, begin.elapsed().as_millis()), (expected, after_ms), "{answers:?}");
         }
     }
 }

@@ -19,7 +19,7 @@ fn answer(ip: Option<IpAddr>) -> Result<Lookup, NetError> {
 
 /// Queries both address families, given each one's delay in milliseconds and its answer. Also returns the
 /// elapsed time.
-async fn ask(
+async fn query_both(
     v4: (u64, Result<Lookup, NetError>),
     v6: (u64, Result<Lookup, NetError>),
 ) -> (Result<Vec<IpAddr>, String>, Duration) {
@@ -45,28 +45,28 @@ async fn ask(
 }
 
 #[tokio::test(start_paused = true)]
-async fn both_families_are_asked_at_once_and_ipv4_comes_first() {
-    let both = ask((40, answer(Some(V4))), (30, answer(Some(V6)))).await;
+async fn both_families_are_queried_concurrently_and_ipv4_comes_first() {
+    let both = query_both((40, answer(Some(V4))), (30, answer(Some(V6)))).await;
     assert_eq!(both, (Ok(vec![V4, V6]), Duration::from_millis(40)));
-    let only_v6 = ask((30, answer(None)), (400, answer(Some(V6)))).await;
+    let only_v6 = query_both((30, answer(None)), (400, answer(Some(V6)))).await;
     assert_eq!(only_v6, (Ok(vec![V6]), Duration::from_millis(400)));
-    assert_eq!(ask((1, answer(None)), (1, answer(None))).await.0, Ok(vec![]));
+    assert_eq!(query_both((1, answer(None)), (1, answer(None))).await.0, Ok(vec![]));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_family_that_is_silent_or_broken_holds_up_the_other_one_briefly() {
-    let silent = ask((10, answer(Some(V4))), (60_000, answer(Some(V6)))).await;
-    assert_eq!(silent, (Ok(vec![V4]), Duration::from_millis(10) + SECOND_FAMILY_GRACE));
-    let broken = ask((10, Err(NetError::Timeout)), (20, answer(Some(V6)))).await;
+async fn slow_or_failing_family_delays_the_other_only_briefly() {
+    let slow = query_both((10, answer(Some(V4))), (60_000, answer(Some(V6)))).await;
+    assert_eq!(slow, (Ok(vec![V4]), Duration::from_millis(10) + SECOND_FAMILY_GRACE));
+    let broken = query_both((10, Err(NetError::Timeout)), (20, answer(Some(V6)))).await;
     assert_eq!(broken, (Ok(vec![V6]), Duration::from_millis(20)));
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_answer_is_an_error_within_its_time() {
-    let (silent, time) = ask((60_000, answer(None)), (60_000, answer(None))).await;
-    assert_eq!((silent, time), (Err("no answer within 5 s".to_owned()), LOOKUP_TIME_MAX));
+async fn unanswered_query_fails_within_the_timeout() {
+    let (unanswered, time) = query_both((60_000, answer(None)), (60_000, answer(None))).await;
+    assert_eq!((unanswered, time), (Err("no answer within 5 s".to_owned()), LOOKUP_TIME_MAX));
     // A negative AAAA answer together with a failed A query is a failure, not "no such name".
-    let (half, _) = ask((20, Err(NetError::Busy)), (10, answer(None))).await;
+    let (half, _) = query_both((20, Err(NetError::Busy)), (10, answer(None))).await;
     assert_eq!(half, Err("resource too busy".to_owned()));
 }
 
@@ -118,7 +118,7 @@ async fn resolver_with_name_server() -> SystemResolver {
 }
 
 #[tokio::test]
-async fn a_name_server_is_asked_and_its_answers_are_told_apart() {
+async fn name_server_answers_are_classified() {
     let resolver = resolver_with_name_server().await;
     let name = |text: &str| DnsName::new(text).unwrap();
     assert_eq!(resolver.resolve(&name("both.test.")).await, Ok(vec![V4, V6]));

@@ -9,7 +9,7 @@ use phalanx_discovery::{Announcement, ClusterScope, DiscoverContext, DynDiscover
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
 
 /// How long a test waits for an expected event.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A cluster's signing key. A worker has only the public half.
 struct Seal {

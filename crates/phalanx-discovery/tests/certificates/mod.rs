@@ -22,11 +22,11 @@ impl Authority {
 
     /// Issues a certificate for a DNS name or IP address, and returns it and its key in PEM.
     pub(crate) fn leaf(&self, name: &str) -> (String, String) {
-        self.leaf_of(&CertificateParams::new(vec![name.to_owned()]).unwrap())
+        self.leaf_with(&CertificateParams::new(vec![name.to_owned()]).unwrap())
     }
 
     /// Issues a certificate with `params`, and returns it and its key in PEM.
-    pub(crate) fn leaf_of(&self, params: &CertificateParams) -> (String, String) {
+    pub(crate) fn leaf_with(&self, params: &CertificateParams) -> (String, String) {
         let key = KeyPair::generate().unwrap();
         (params.signed_by(&key, &self.0).unwrap().pem(), key.serialize_pem())
     }

@@ -55,7 +55,7 @@ fn printed(found: &Candidates) -> Vec<String> {
 }
 
 /// Returns the record type and name of each query in the journal.
-fn asked(journal: &Journal) -> Vec<String> {
+fn queries(journal: &Journal) -> Vec<String> {
     journal.attempts().iter().map(|attempt| format!("{} {}", attempt.kind, attempt.name)).collect()
 }
 
@@ -67,7 +67,7 @@ async fn example() -> NameServer {
 }
 
 #[tokio::test]
-async fn the_chain_leads_from_naptr_by_any_name_to_addresses() {
+async fn naptr_chain_resolves_to_addresses() {
     let server = example().await;
     let (context, journal) = context(server.address);
     let expected = [
@@ -84,10 +84,10 @@ async fn the_chain_leads_from_naptr_by_any_name_to_addresses() {
         let first = found.iter().next().unwrap().address.to_string();
         assert_eq!(first, "phalanx://node-1.example.test.:7001;transport=quic");
     }
-    let asked = asked(&journal);
-    assert_eq!(asked.len(), 20);
+    let queries = queries(&journal);
+    assert_eq!(queries.len(), 20);
     assert_eq!(
-        asked[..10],
+        queries[..10],
         [
             "NAPTR chain.example.test",
             "SRV _quic._odd.example.test.",
@@ -112,7 +112,7 @@ async fn the_chain_leads_from_naptr_by_any_name_to_addresses() {
 }
 
 #[tokio::test]
-async fn services_are_found_directly_and_behind_an_alias() {
+async fn srv_records_are_found_directly_and_through_a_cname() {
     let server = example().await;
     let (context, journal) = context(server.address);
     let found = find("direct.example.test;discover=srv", &context).await.unwrap();
@@ -125,18 +125,18 @@ async fn services_are_found_directly_and_behind_an_alias() {
     ];
     assert_eq!(printed(&found), expected);
     let services = ["SRV _phx._udp.direct.example.test", "SRV _phx._tcp.direct.example.test"];
-    assert_eq!(asked(&journal)[..2], services);
+    assert_eq!(queries(&journal)[..2], services);
     let found = find("alias.example.test;discover=srv", &context).await.unwrap();
     assert_eq!(printed(&found), expected[..3]);
 }
 
 #[tokio::test]
-async fn without_naptr_services_are_asked_for_and_then_addresses() {
+async fn missing_naptr_falls_back_to_srv_and_then_addresses() {
     let server = example().await;
     let (context, journal) = context(server.address);
     let found = find("direct.example.test", &context).await.unwrap();
     assert_eq!(printed(&found)[0], "quic 10.1.0.1:7001");
-    assert_eq!(asked(&journal)[..2], ["NAPTR direct.example.test", "SRV _phx._udp.direct.example.test"]);
+    assert_eq!(queries(&journal)[..2], ["NAPTR direct.example.test", "SRV _phx._udp.direct.example.test"]);
     let found = find("plain.example.test", &context).await.unwrap();
     assert_eq!(printed(&found), ["any 10.1.0.7:7000", "any [2001:db8::7]:7000"]);
     // With a port or a transport, the name is treated as a host name.
@@ -145,11 +145,11 @@ async fn without_naptr_services_are_asked_for_and_then_addresses() {
     assert_eq!(printed(&found), ["wss 10.1.0.7:7000", "wss [2001:db8::7]:7000"]);
     let found = find("chain.example.test:7005;transport=tls", &context).await.unwrap();
     assert_eq!(printed(&found), ["tls 10.1.0.66:7005"]);
-    assert!(!asked(&journal)[before..].iter().any(|asked| asked.starts_with("NAPTR")));
+    assert!(!queries(&journal)[before..].iter().any(|query| query.starts_with("NAPTR")));
 }
 
 #[tokio::test]
-async fn a_service_that_is_decidedly_not_there_is_not_looked_for_elsewhere() {
+async fn unavailable_service_has_no_fallback() {
     let server = example().await;
     let (context, _) = context(server.address);
     for text in ["denied.example.test", "denied.example.test;discover=srv"] {
@@ -160,7 +160,7 @@ async fn a_service_that_is_decidedly_not_there_is_not_looked_for_elsewhere() {
 }
 
 #[tokio::test]
-async fn what_fails_in_part_and_what_is_garbage_hides_nothing() {
+async fn partial_failures_and_invalid_records_do_not_hide_other_nodes() {
     let server = example().await;
     let (context, journal) = context(server.address);
     let found = find("partial.example.test;discover=srv", &context).await.unwrap();
@@ -176,7 +176,7 @@ async fn what_fails_in_part_and_what_is_garbage_hides_nothing() {
 }
 
 #[tokio::test]
-async fn no_such_name_and_no_answer_are_told_apart() {
+async fn negative_answer_and_failure_are_distinguished() {
     let server = example().await;
     let (context, journal) = context(server.address);
     for kind in ["dns", "srv", "naptr", "auto"] {
@@ -198,13 +198,13 @@ async fn no_such_name_and_no_answer_are_told_apart() {
 }
 
 #[tokio::test]
-async fn of_several_name_servers_each_may_know_names_that_others_do_not() {
+async fn name_known_to_any_name_server_is_resolved() {
     let public = example().await;
     let lines = "local=/test/\nhost-record=nas.corp.test,10.3.0.7\nhost-record=nas.example.test,10.3.0.8\n\
                  host-record=nas.broken.test,10.3.0.9";
-    let of_company = NameServer::dnsmasq(lines, "", "nas.corp.test").await;
+    let company = NameServer::dnsmasq(lines, "", "nas.corp.test").await;
     // Whichever server responds first may not know the name, refuse the query, or fail.
-    for servers in [[public.address, of_company.address], [of_company.address, public.address]] {
+    for servers in [[public.address, company.address], [company.address, public.address]] {
         let resolver = SystemResolver::with_servers(servers);
         for (name, ip) in [
             ("nas.corp.test", "10.3.0.7"),
@@ -221,7 +221,7 @@ async fn of_several_name_servers_each_may_know_names_that_others_do_not() {
 }
 
 #[tokio::test]
-async fn a_failing_question_leads_to_the_next_one() {
+async fn failed_query_falls_back_to_the_next_record_type() {
     let broken = example().await;
     let port = broken.address.port();
     let lines = format!("host-record=half.broken.test,10.3.0.9\nserver=127.0.0.1#{port}");
@@ -237,7 +237,7 @@ async fn a_failing_question_leads_to_the_next_one() {
 }
 
 #[tokio::test]
-async fn large_answers_come_by_tcp_and_are_capped() {
+async fn large_answers_use_tcp_and_are_capped() {
     let server = example().await;
     let (context, journal) = context(server.address);
     let found = find("large.example.test;discover=dns", &context).await.unwrap();
@@ -245,12 +245,12 @@ async fn large_answers_come_by_tcp_and_are_capped() {
     assert_eq!(journal.attempts()[0].outcome.as_ref().unwrap().len(), zone::LARGE);
     let found = find("large.example.test;discover=srv", &context).await.unwrap();
     assert_eq!(found.len(), 128);
-    let targets = asked(&journal).iter().filter(|asked| asked.starts_with("A large-")).count();
+    let targets = queries(&journal).iter().filter(|query| query.starts_with("A large-")).count();
     assert_eq!(targets, 128);
 }
 
 #[tokio::test]
-async fn orders_spread_the_load_as_the_records_say() {
+async fn candidate_order_spreads_load_by_weight() {
     let server = example().await;
     let (context, _) = context(server.address);
     let mut firsts = BTreeMap::new();
@@ -272,7 +272,7 @@ async fn orders_spread_the_load_as_the_records_say() {
 }
 
 #[tokio::test]
-async fn services_of_kubernetes_are_found() {
+async fn kubernetes_services_are_found() {
     let server = example().await;
     let (context, journal) = context(server.address);
     let sorted = |found: Candidates| {
@@ -286,7 +286,7 @@ async fn services_of_kubernetes_are_found() {
         let text = format!("phalanx://{service};discover=kubernetes-dns{namespace}");
         assert_eq!(sorted(find(&text, &context).await.unwrap()), expected, "{text}");
     }
-    assert_eq!(asked(&journal)[0], "SRV _phalanx._udp.control.media.svc.cluster.local.");
+    assert_eq!(queries(&journal)[0], "SRV _phalanx._udp.control.media.svc.cluster.local.");
     let bare = find("bare.media:7005;discover=kubernetes-dns", &context).await.unwrap();
     assert_eq!(printed(&bare), ["any 10.1.0.3:7005"]);
     let other = find("control.media;discover=kubernetes-dns;port-name=mesh", &context).await.unwrap();
@@ -294,7 +294,7 @@ async fn services_of_kubernetes_are_found() {
 }
 
 #[tokio::test]
-async fn a_change_is_seen_after_its_time_to_live_and_not_before() {
+async fn change_is_seen_only_after_the_ttl() {
     const TTL: Duration = Duration::from_secs(2);
     let lines = "addn-hosts=HOSTS\nlocal-ttl=2\nlocal=/mesh.test/\nsrv-host=_phx._udp.mesh.test,moving.mesh.test,7001,10,50";
     let old = "10.3.0.1 moving.mesh.test";
@@ -308,18 +308,18 @@ async fn a_change_is_seen_after_its_time_to_live_and_not_before() {
     while !server.answers("changed.mesh.test").await {
         assert!(begin.elapsed() < Duration::from_secs(20), "dnsmasq did not reload its hosts file");
     }
-    let mut looks = 0;
+    let mut lookups = 0;
     loop {
         let found = printed(&find(text, &context).await.unwrap());
         if found == ["quic 10.3.0.2:7001"] {
             break;
         }
-        looks += 1;
+        lookups += 1;
         assert_eq!(found, ["quic 10.3.0.1:7001"]);
         assert!(begin.elapsed() < Duration::from_secs(20), "the change was never seen");
         sleep(Duration::from_millis(50)).await;
     }
-    assert!(begin.elapsed() >= TTL, "seen after {:?}; lookups: {looks}", begin.elapsed());
+    assert!(begin.elapsed() >= TTL, "seen after {:?}; lookups: {lookups}", begin.elapsed());
     // A negative answer is cached for at most a second, whatever its TTL.
     let late = "late.mesh.test;discover=dns";
     assert!(find(late, &context).await.is_err());
@@ -332,7 +332,7 @@ async fn a_change_is_seen_after_its_time_to_live_and_not_before() {
 }
 
 #[tokio::test]
-async fn where_nothing_listens_it_fails_and_keeps_the_rest() {
+async fn unreachable_name_server_fails_names_but_keeps_ip_addresses() {
     let (context, _) = context(free_address());
     let begin = Instant::now();
     let (alone, beside) =
@@ -344,9 +344,9 @@ async fn where_nothing_listens_it_fails_and_keeps_the_rest() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_silent_server_is_given_up_in_time() {
-    let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
-    let (context, journal) = context(silent.local_addr().unwrap());
+async fn unresponsive_name_server_times_out() {
+    let unresponsive = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let (context, journal) = context(unresponsive.local_addr().unwrap());
     let names: Vec<_> = (0..20).map(|number| format!("name-{number}.test")).collect();
     for kind in ["auto", "dns", "srv", "naptr"] {
         let begin = Instant::now();
@@ -355,23 +355,23 @@ async fn a_silent_server_is_given_up_in_time() {
         assert!(error.to_string().contains("check the name servers"), "{error}");
         assert!(begin.elapsed() <= Duration::from_secs(12), "{kind}: {:?}", begin.elapsed());
     }
-    assert!(asked(&journal).len() > 20);
+    assert!(queries(&journal).len() > 20);
 }
 
 #[tokio::test]
-async fn names_of_static_peers_are_written_down() {
+async fn static_peer_queries_are_recorded_in_the_journal() {
     let server = example().await;
     let (context, journal) = context(server.address);
     let peers = StaticPeers::parse("plain.example.test:5, 10.0.0.1, nobody.example.test").unwrap();
     assert_eq!(peers.find(&context).await.unwrap().len(), 3);
     let attempts = journal.attempts();
-    assert_eq!(asked(&journal)[..2], ["A plain.example.test", "AAAA plain.example.test"]);
+    assert_eq!(queries(&journal)[..2], ["A plain.example.test", "AAAA plain.example.test"]);
     assert_eq!(attempts[1].outcome, Ok(vec!["2001:db8::7".to_owned()]));
     assert_eq!((attempts.len(), &attempts[2].outcome), (4, &Err("no such record".to_owned())));
 }
 
 #[tokio::test]
-async fn a_given_server_is_asked_instead_of_the_system() {
+async fn custom_name_server_replaces_the_system_configuration() {
     let server = example().await;
     let resolver = SystemResolver::with_server(server.address);
     let name = DnsName::new("plain.example.test").unwrap();

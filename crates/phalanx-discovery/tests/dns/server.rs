@@ -20,26 +20,26 @@ const PORTS_MAX: usize = 5;
 /// A name server process, which is killed on drop.
 pub(crate) struct NameServer {
     child: Child,
-    folder: TempDir,
+    directory: TempDir,
     pub(crate) address: SocketAddr,
 }
 
 impl NameServer {
     /// Starts knotd with these zones. A zone without text has no file, so queries for it fail with SERVFAIL.
     pub(crate) async fn knot(zones: &[(&str, Option<&str>)], ready: &str) -> Self {
-        Self::start(ready, |folder, port| {
-            let path = folder.display();
+        Self::start(ready, |directory, port| {
+            let path = directory.display();
             let mut text = format!(
                 "server:\n  rundir: {path}\n  listen: 127.0.0.1@{port}\n  udp-workers: 1\n  tcp-workers: 1\n  \
                  background-workers: 1\nlog:\n  - target: stderr\n    any: error\ndatabase:\n  storage: {path}\nzone:\n"
             );
             for (domain, zone) in zones {
                 if let Some(zone) = zone {
-                    write(folder.join(domain), zone).expect("the temporary directory is writable");
+                    write(directory.join(domain), zone).expect("the temporary directory is writable");
                 }
                 text += &format!("  - domain: {domain}\n    storage: {path}\n    file: {domain}\n");
             }
-            let configuration = folder.join("knot.conf");
+            let configuration = directory.join("knot.conf");
             write(&configuration, text).expect("the temporary directory is writable");
             let mut command = Command::new("knotd");
             command.arg("-c").arg(configuration);
@@ -51,10 +51,10 @@ impl NameServer {
     /// Starts dnsmasq with these configuration lines. `HOSTS` in them is replaced with the path of the file
     /// that [`set_hosts`](Self::set_hosts) writes.
     pub(crate) async fn dnsmasq(lines: &str, hosts: &str, ready: &str) -> Self {
-        Self::start(ready, |folder, port| {
-            let path = folder.join("hosts");
+        Self::start(ready, |directory, port| {
+            let path = directory.join("hosts");
             write(&path, hosts).expect("the temporary directory is writable");
-            let configuration = folder.join("dnsmasq.conf");
+            let configuration = directory.join("dnsmasq.conf");
             let fixed = "no-resolv\nno-hosts\nno-daemon\nbind-interfaces\nlisten-address=127.0.0.1\npid-file=\nuser=\n";
             let lines = lines.replace("HOSTS", path.to_str().expect("the temporary directory's path is valid UTF-8"));
             write(&configuration, format!("port={port}\n{fixed}{lines}\n")).expect("the temporary directory is writable");
@@ -67,19 +67,20 @@ impl NameServer {
 
     async fn start(ready: &str, command: impl Fn(PathBuf, u16) -> (Command, &'static str)) -> Self {
         let deadline = Instant::now() + START_TIME_MAX;
-        let mut said = String::new();
+        let mut logs = String::new();
         for _ in 0..PORTS_MAX {
-            let folder = tempfile::tempdir().expect("a temporary directory can be created");
+            let directory = tempfile::tempdir().expect("a temporary directory can be created");
             let address = free_address();
-            let (mut command, package) = command(folder.path().into(), address.port());
-            let log = File::create(folder.path().join("log")).expect("the temporary directory is writable");
+            let (mut command, package) = command(directory.path().into(), address.port());
+            let log =
+                File::create(directory.path().join("log")).expect("the temporary directory is writable");
             let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn();
             let child = child.unwrap_or_else(|error| {
                 panic!(
                     "{command:?}: {error}; install the Debian package {package}, or run `cargo xtask test`"
                 )
             });
-            let mut server = Self { child, folder, address };
+            let mut server = Self { child, directory, address };
             while Instant::now() < deadline {
                 if server.answers(ready).await {
                     return server;
@@ -89,10 +90,10 @@ impl NameServer {
                 }
                 sleep(Duration::from_millis(20)).await;
             }
-            said +=
-                &read_to_string(server.folder.path().join("log")).expect("the log file was created above");
+            logs +=
+                &read_to_string(server.directory.path().join("log")).expect("the log file was created above");
         }
-        panic!("no name server started within {START_TIME_MAX:?}: {said}");
+        panic!("no name server started within {START_TIME_MAX:?}: {logs}");
     }
 
     /// Returns whether the server resolves `name`, bypassing any cache.
@@ -105,7 +106,7 @@ impl NameServer {
 
     /// Replaces dnsmasq's hosts file and makes it reload.
     pub(crate) fn set_hosts(&self, hosts: &str) {
-        write(self.folder.path().join("hosts"), hosts).expect("the temporary directory is writable");
+        write(self.directory.path().join("hosts"), hosts).expect("the temporary directory is writable");
         let id = self.child.id().to_string();
         let done = Command::new("kill").args(["-HUP", &id]).status().expect("the kill command is installed");
         assert!(done.success());

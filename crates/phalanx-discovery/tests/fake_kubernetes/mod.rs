@@ -2,7 +2,7 @@
 //! HTTPS with its own CA, bearer tokens, lists with label selectors and pagination, watches with resource
 //! versions and bookmarks, and `Status` objects for errors. Tests can inject faults.
 
-mod serving;
+mod server;
 mod store;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -87,7 +87,7 @@ pub(crate) struct State {
 /// A running fake Kubernetes API server, which stops on drop.
 pub(crate) struct FakeKubernetes {
     pub(crate) port: u16,
-    folder: TempDir,
+    directory: TempDir,
     shared: Arc<Shared>,
     server: JoinHandle<()>,
 }
@@ -108,8 +108,8 @@ impl FakeKubernetes {
     /// Starts a fake server on a free port that accepts the token `first`.
     pub(crate) async fn start() -> Self {
         let authority = Authority::new();
-        let folder = TempDir::new().unwrap();
-        std::fs::write(folder.path().join("ca.crt"), authority.pem()).unwrap();
+        let directory = TempDir::new().unwrap();
+        std::fs::write(directory.path().join("ca.crt"), authority.pem()).unwrap();
         let state = State {
             store: Store::default(),
             tokens: BTreeSet::from(["first".to_owned()]),
@@ -123,20 +123,20 @@ impl FakeKubernetes {
         let shared =
             Shared { state: Mutex::new(state), changes: count(), cuts: count(), endless_bytes: count() };
         let shared = Arc::new(shared);
-        let (port, server) = serving::start(shared.clone(), &authority).await;
-        let fake = Self { port, folder, shared, server };
+        let (port, server) = server::start(shared.clone(), &authority).await;
+        let fake = Self { port, directory, shared, server };
         fake.write_token("first");
         fake
     }
 
     /// Returns the path of the CA certificate file.
     pub(crate) fn ca_file(&self) -> PathBuf {
-        self.folder.path().join("ca.crt")
+        self.directory.path().join("ca.crt")
     }
 
     /// Returns the path of the client's token file.
     pub(crate) fn token_file(&self) -> PathBuf {
-        self.folder.path().join("token")
+        self.directory.path().join("token")
     }
 
     /// Replaces the token in the client's token file.
@@ -150,7 +150,7 @@ impl FakeKubernetes {
     }
 
     /// Configures `strategy` to use this server and the namespace `prod`.
-    pub(crate) fn reach(&self, strategy: Kubernetes) -> Kubernetes {
+    pub(crate) fn configure(&self, strategy: Kubernetes) -> Kubernetes {
         strategy
             .server(&format!("https://127.0.0.1:{}", self.port))
             .unwrap()
@@ -210,8 +210,8 @@ impl FakeKubernetes {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        let came = tokio::time::timeout(Duration::from_secs(20), waiting).await;
-        came.unwrap_or_else(|_| {
+        let result = tokio::time::timeout(Duration::from_secs(20), waiting).await;
+        result.unwrap_or_else(|_| {
             panic!("expected {count} {verb:?} requests, but got {:?}", self.requests(verb))
         });
     }

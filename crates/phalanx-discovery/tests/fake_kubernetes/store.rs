@@ -83,8 +83,8 @@ impl Store {
 /// Returns whether an object's labels match a selector of `name=value` terms.
 pub(crate) fn is_selected(object: &Value, selector: &str) -> bool {
     let labels = &object["metadata"]["labels"];
-    selector.split(',').filter(|part| !part.is_empty()).all(|part| {
-        let (name, value) = part.split_once('=').expect("the fake supports only name=value selectors");
+    selector.split(',').filter(|term| !term.is_empty()).all(|term| {
+        let (name, value) = term.split_once('=').expect("the fake supports only name=value selectors");
         labels[name].as_str() == Some(value)
     })
 }

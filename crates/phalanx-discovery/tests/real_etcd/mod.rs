@@ -20,7 +20,7 @@ const START_TIME_MAX: Duration = Duration::from_secs(30);
 /// One etcd member process, which is killed on drop.
 pub(crate) struct RealEtcd {
     pub(crate) port: u16,
-    pub(crate) folder: TempDir,
+    pub(crate) directory: TempDir,
     arguments: Vec<String>,
     child: Option<Child>,
 }
@@ -52,7 +52,7 @@ impl RealEtcd {
     /// Starts a single-member cluster with this URL scheme and these flags, and waits until it listens.
     pub(crate) async fn start_with(scheme: &str, flags: &[String]) -> Self {
         let one = Self::spawn(scheme, &[(free_port(), free_port())], 0, flags);
-        one.listens().await;
+        one.wait_until_listening().await;
         one
     }
 
@@ -64,16 +64,16 @@ impl RealEtcd {
         }
         self.arguments.extend_from_slice(flags);
         self.run();
-        self.listens().await;
+        self.wait_until_listening().await;
     }
 
-    async fn listens(&self) {
-        let listens = async {
+    async fn wait_until_listening(&self) {
+        let wait_until_listening = async {
             while TcpStream::connect(("127.0.0.1", self.port)).await.is_err() {
                 sleep(Duration::from_millis(20)).await;
             }
         };
-        let listening = timeout(START_TIME_MAX, listens).await;
+        let listening = timeout(START_TIME_MAX, wait_until_listening).await;
         listening.unwrap_or_else(|_| panic!("etcd did not start listening: {}", self.log()));
     }
 
@@ -98,13 +98,13 @@ impl RealEtcd {
     }
 
     fn spawn(scheme: &str, ports: &[(u16, u16)], at: usize, flags: &[String]) -> Self {
-        let folder = TempDir::new().unwrap();
+        let directory = TempDir::new().unwrap();
         let url = |scheme: &str, port: u16| format!("{scheme}://127.0.0.1:{port}");
         let (port, peer_port) = ports[at];
         let (client, peer) = (url(scheme, port), url("http", peer_port));
         let members = ports.iter().enumerate().map(|(at, (_, peer))| format!("m{at}={}", url("http", *peer)));
         let cluster = members.collect::<Vec<_>>().join(",");
-        let data = folder.path().join("data").display().to_string();
+        let data = directory.path().join("data").display().to_string();
         let name = format!("m{at}");
         let mut arguments = Vec::new();
         for (flag, value) in [
@@ -120,7 +120,7 @@ impl RealEtcd {
             arguments.extend([format!("--{flag}"), value.to_owned()]);
         }
         arguments.extend_from_slice(flags);
-        let mut member = Self { port, folder, arguments, child: None };
+        let mut member = Self { port, directory, arguments, child: None };
         member.run();
         member
     }
@@ -142,7 +142,7 @@ impl RealEtcd {
     }
 
     fn log_path(&self) -> PathBuf {
-        self.folder.path().join("log")
+        self.directory.path().join("log")
     }
 
     fn log(&self) -> String {

@@ -16,7 +16,7 @@ use super::run::BACKLOG_BYTES_MAX;
 
 /// How long a container waits for its attached caller to poll again. Longer than one request takes, so a
 /// caller that is still connected polls in time.
-pub(super) const READER_AWAY_MAX: Duration = Duration::from_secs(30);
+pub(super) const READER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The longest time that one output request waits for new output.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(20);
@@ -49,11 +49,11 @@ struct State {
     end: u64,
     /// The offset that the furthest reader has reached.
     read: u64,
-    asked_at: Instant,
+    polled_at: Instant,
     /// Whether unread output is retained, which blocks the container when the backlog is full.
-    waits: bool,
-    has_begun: bool,
-    over: Option<OutputState>,
+    retains_unread: bool,
+    has_started: bool,
+    final_state: Option<OutputState>,
 }
 
 impl State {
@@ -75,14 +75,15 @@ impl State {
             }
         }
         self.end += bytes.len() as u64;
-        self.make_room();
+        self.evict_oldest();
     }
 
     /// Drops the oldest pieces until the backlog fits its size limit. Unread pieces are kept while a caller
     /// is attached.
-    fn make_room(&mut self) {
+    fn evict_oldest(&mut self) {
         while self.cost > BACKLOG_BYTES_MAX
-            && let Some(oldest) = self.pieces.pop_front_if(|oldest| !self.waits || oldest.end() <= self.read)
+            && let Some(oldest) =
+                self.pieces.pop_front_if(|oldest| !self.retains_unread || oldest.end() <= self.read)
         {
             self.cost -= oldest.cost();
         }
@@ -90,7 +91,7 @@ impl State {
 
     /// Returns whether the container must wait for the attached reader.
     fn is_full(&self) -> bool {
-        self.waits && self.cost > BACKLOG_BYTES_MAX
+        self.retains_unread && self.cost > BACKLOG_BYTES_MAX
     }
 
     fn page(&self, from: u64) -> Page {
@@ -105,8 +106,8 @@ impl State {
             if cost > PAGE_BYTES_MAX || piece.offset > page.next {
                 return page;
             }
-            let known = usize::try_from(page.next - piece.offset).unwrap_or(usize::MAX);
-            let bytes = Bytes::copy_from_slice(piece.bytes.get(known..).unwrap_or_default());
+            let already_read = usize::try_from(page.next - piece.offset).unwrap_or(usize::MAX);
+            let bytes = Bytes::copy_from_slice(piece.bytes.get(already_read..).unwrap_or_default());
             let (offset, stream) = (page.next, piece.stream);
             page.next += bytes.len() as u64;
             page.chunks.push(Chunk { offset, stream, bytes });
@@ -114,7 +115,7 @@ impl State {
         if page.next < self.end {
             return page;
         }
-        page.state = self.over.unwrap_or(match self.has_begun {
+        page.state = self.final_state.unwrap_or(match self.has_started {
             true => OutputState::GoesOn,
             false => OutputState::Begins,
         });
@@ -133,22 +134,22 @@ fn now() -> Instant {
 
 impl Backlog {
     /// Creates an empty backlog. With `retains_unread`, unread output is kept until the reader stops polling.
-    pub(super) fn new(waits: bool) -> Self {
+    pub(super) fn new(retains_unread: bool) -> Self {
         Self(watch::Sender::new(State {
             pieces: VecDeque::new(),
             cost: 0,
             end: 0,
             read: 0,
-            asked_at: now(),
-            waits,
-            has_begun: false,
-            over: None,
+            polled_at: now(),
+            retains_unread,
+            has_started: false,
+            final_state: None,
         }))
     }
 
     /// Records that the container has started.
-    pub(super) fn begin(&self) {
-        self.0.send_modify(|state| state.has_begun = true);
+    pub(super) fn mark_started(&self) {
+        self.0.send_modify(|state| state.has_started = true);
     }
 
     /// Appends output of one stream.
@@ -163,29 +164,29 @@ impl Backlog {
 
     /// Waits until more output may be added. Returns immediately unless an attached reader has fallen behind.
     /// Cancellation safe.
-    pub(super) async fn room(&self) {
+    pub(super) async fn wait_for_capacity(&self) {
         let mut changes = self.0.subscribe();
         loop {
-            let asked_at = {
+            let polled_at = {
                 let state = changes.borrow_and_update();
                 if !state.is_full() {
                     return;
                 }
-                state.asked_at
+                state.polled_at
             };
-            if timeout_at(asked_at + READER_AWAY_MAX, changes.changed()).await.is_err() {
+            if timeout_at(polled_at + READER_TIMEOUT, changes.changed()).await.is_err() {
                 self.0.send_modify(|state| {
-                    state.waits = false;
-                    state.make_room();
+                    state.retains_unread = false;
+                    state.evict_oldest();
                 });
             }
         }
     }
 
     /// Marks the end of the output. Only the first call has an effect.
-    pub(super) fn close(&self, over: OutputState) {
+    pub(super) fn close(&self, final_state: OutputState) {
         self.0.send_modify(|state| {
-            state.over.get_or_insert(over);
+            state.final_state.get_or_insert(final_state);
         });
     }
 
@@ -193,14 +194,15 @@ impl Backlog {
     /// container to start or end. Cancellation safe.
     pub(super) async fn page(&self, from: u64, wait: Duration) -> Page {
         self.0.send_modify(|state| {
-            state.asked_at = now();
+            state.polled_at = now();
             state.read = state.read.max(from.min(state.end));
-            state.make_room();
+            state.evict_oldest();
         });
         let mut changes = self.0.subscribe();
-        let had_begun = changes.borrow().has_begun;
-        let has_more =
-            |state: &State| state.end > from || state.over.is_some() || state.has_begun != had_begun;
+        let had_started = changes.borrow().has_started;
+        let has_more = |state: &State| {
+            state.end > from || state.final_state.is_some() || state.has_started != had_started
+        };
         // On timeout, return an empty page.
         let _ = timeout(wait.min(WAIT_MAX), changes.wait_for(has_more)).await;
         self.0.borrow().page(from)
@@ -239,12 +241,12 @@ mod tests {
         #[test]
         fn each_byte_is_read_or_in_a_gap(
             steps in prop::collection::vec((any::<bool>(), 1..CHUNK_BYTES_MAX, 0..8_u8), 1..150),
-            waits in any::<bool>(),
+            retains_unread in any::<bool>(),
         ) {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
             runtime.unwrap().block_on(async {
-                let backlog = Backlog::new(waits);
-                backlog.begin();
+                let backlog = Backlog::new(retains_unread);
+                backlog.mark_started();
                 let (mut written, mut from) = (0_u64, 0);
                 for (is_stderr, length, then) in steps {
                     let stream = if is_stderr { Stream::Stderr } else { Stream::Stdout };
@@ -258,7 +260,7 @@ mod tests {
                     if then == 0 {
                         let before = from;
                         let (bytes, gap) = read(&backlog, &mut from).await;
-                        assert!(gap.is_none() || !waits);
+                        assert!(gap.is_none() || !retains_unread);
                         let begin = gap.map_or(before, |gap| gap.to);
                         assert!((begin..from).map(|at| at as u8).eq(bytes));
                     }
@@ -274,46 +276,46 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_missing_in_the_middle_is_a_gap_too() {
+    async fn skipped_output_is_reported_as_gap() {
         let backlog = Backlog::new(false);
         backlog.push(Stream::Stdout, b"one");
         backlog.skip(4);
         backlog.push(Stream::Stdout, b"two");
         backlog.skip(2);
         backlog.close(OutputState::Ended(0));
-        let (mut from, mut told) = (0, Vec::new());
+        let (mut from, mut seen) = (0, Vec::new());
         loop {
             let page = backlog.page(from, Duration::ZERO).await;
-            told.extend(page.gap.map(|gap| format!("{}..{}", gap.from, gap.to)));
-            told.extend(page.chunks.iter().map(|chunk| String::from_utf8_lossy(&chunk.bytes).into_owned()));
+            seen.extend(page.gap.map(|gap| format!("{}..{}", gap.from, gap.to)));
+            seen.extend(page.chunks.iter().map(|chunk| String::from_utf8_lossy(&chunk.bytes).into_owned()));
             from = page.next;
             if page.state != OutputState::GoesOn {
                 break;
             }
         }
-        assert_eq!((told.join(" ").as_str(), from), ("one 3..7 two 10..12", 12));
+        assert_eq!((seen.join(" ").as_str(), from), ("one 3..7 two 10..12", 12));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_reader_that_has_gone_is_not_waited_for() {
+    async fn attached_reader_times_out() {
         let backlog = Backlog::new(true);
         while !backlog.0.borrow().is_full() {
             backlog.push(Stream::Stdout, &[0; CHUNK_BYTES_MAX]);
         }
         let began = Instant::now();
-        backlog.room().await;
-        assert_eq!(began.elapsed(), READER_AWAY_MAX);
-        backlog.room().await;
+        backlog.wait_for_capacity().await;
+        assert_eq!(began.elapsed(), READER_TIMEOUT);
+        backlog.wait_for_capacity().await;
         let page = backlog.page(0, Duration::ZERO).await;
         assert_eq!(page.gap.unwrap().from, 0);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_question_waits_for_output_and_for_the_end() {
+    async fn page_request_waits_for_start_output_and_end() {
         let backlog = Backlog::new(false);
         let (page, ()) = tokio::join!(backlog.page(0, WAIT_MAX), async {
             sleep(Duration::from_secs(1)).await;
-            backlog.begin();
+            backlog.mark_started();
         });
         assert_eq!((page.next, page.state), (0, OutputState::GoesOn));
         let (page, ()) = tokio::join!(backlog.page(0, WAIT_MAX), async {

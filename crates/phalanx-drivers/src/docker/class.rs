@@ -52,7 +52,7 @@ pub enum Work {
 
 impl Work {
     /// Returns the command line shown to operators: the image and, if the task specifies one, the command.
-    pub(super) fn words(&self) -> Vec<String> {
+    pub(super) fn command_line(&self) -> Vec<String> {
         match self {
             Self::Run(run) => run.words(),
             Self::Pull(image) => vec!["pull".to_owned(), image.clone()],

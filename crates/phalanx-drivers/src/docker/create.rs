@@ -123,8 +123,8 @@ mod tests {
     use super::*;
     use crate::docker::{Access, Limits, Policy};
 
-    fn made(policy: Policy, run: Run) -> ContainerCreateBody {
-        let permit = policy.in_force().unwrap().check(&run).unwrap();
+    fn create_body(policy: Policy, run: Run) -> ContainerCreateBody {
+        let permit = policy.validated().unwrap().check(&run).unwrap();
         body(run, &permit, BTreeMap::new(), log_config("local", 10 << 20))
     }
 
@@ -133,8 +133,8 @@ mod tests {
     }
 
     #[test]
-    fn by_default_a_container_has_nothing_of_the_machine() {
-        let body = made(policy(), Run::new("app"));
+    fn container_has_no_host_access_by_default() {
+        let body = create_body(policy(), Run::new("app"));
         assert_eq!(body.image.as_deref(), Some("docker.io/library/app:latest"));
         assert_eq!((body.cmd, body.entrypoint, body.user), (None, None, None));
         let host = body.host_config.unwrap();
@@ -149,13 +149,13 @@ mod tests {
     }
 
     #[test]
-    fn each_part_of_a_run_has_its_place() {
+    fn run_options_map_to_api_fields() {
         let limits = Limits { memory_bytes: Some(1 << 25), cpu_percent: Some(150), processes: Some(7) };
         let run = Run::new("app")
             .entrypoint(["/bin/sh"])
             .command(["-c", "true"])
             .environment("A", "b=c")
-            .folder("/w")
+            .directory("/w")
             .user("1:2")
             .limits(limits)
             .network("bridge")
@@ -169,7 +169,7 @@ mod tests {
             .allow_network("bridge")
             .allow_ports(loopback, 8000..=9000)
             .allow_volume("data", Access::ReadWrite);
-        let body = made(policy, run);
+        let body = create_body(policy, run);
         assert_eq!(body.env, Some(vec!["A=b=c".to_owned()]));
         assert_eq!(body.exposed_ports, Some(vec!["80/tcp".to_owned()]));
         assert_eq!(body.user.as_deref(), Some("1:2"));

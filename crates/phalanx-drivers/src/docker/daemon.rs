@@ -12,45 +12,46 @@ use tokio::time::sleep;
 use super::error::{DockerError, shortened};
 
 /// How long the daemon may take to start responding, in seconds. Generous, because its disk may be slow.
-const ANSWER_MAX_S: u64 = 120;
+const RESPONSE_TIMEOUT_S: u64 = 120;
 
 /// The maximum number of queries about a container that is in a transitional state.
-const ASKED_MAX: u32 = 100;
-const STATE_PAUSE: Duration = Duration::from_millis(100);
+const STATE_ATTEMPTS_MAX: u32 = 100;
+const STATE_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Connects to the daemon and negotiates an API version. Later calls reconnect as needed, so the client
 /// survives daemon restarts.
 pub(super) async fn connect(socket: &Path) -> Result<Api, DockerError> {
     let path = socket.to_string_lossy();
-    let api = Api::connect_with_unix(&path, ANSWER_MAX_S, API_DEFAULT_VERSION).map_err(failed)?;
-    api.negotiate_version().await.map_err(failed)
+    let api =
+        Api::connect_with_unix(&path, RESPONSE_TIMEOUT_S, API_DEFAULT_VERSION).map_err(to_docker_error)?;
+    api.negotiate_version().await.map_err(to_docker_error)
 }
 
 /// Runs a container state query, retrying while the state is transitional. Podman briefly reports `stopped`
 /// between exit and cleanup, a state that the Docker API does not define.
-pub(super) async fn between_states<T, F>(ask: impl Fn() -> F) -> Result<T, Error>
+pub(super) async fn retry_transitional_state<T, F>(query: impl Fn() -> F) -> Result<T, Error>
 where
     F: Future<Output = Result<T, Error>>,
 {
-    for _ in 1..ASKED_MAX {
-        match ask().await {
-            Err(error) if error.to_string().contains("`stopped`") => sleep(STATE_PAUSE).await,
-            answer => return answer,
+    for _ in 1..STATE_ATTEMPTS_MAX {
+        match query().await {
+            Err(error) if error.to_string().contains("`stopped`") => sleep(STATE_RETRY_DELAY).await,
+            result => return result,
         }
     }
-    ask().await
+    query().await
 }
 
 /// Inspects a container, retrying while it is in a transitional state.
 pub(super) async fn inspect(api: &Api, container: &str) -> Result<ContainerInspectResponse, Error> {
-    between_states(|| api.inspect_container(container, None::<InspectContainerOptions>)).await
+    retry_transitional_state(|| api.inspect_container(container, None::<InspectContainerOptions>)).await
 }
 
 /// Converts a Docker client error into a [`DockerError`].
-pub(super) fn failed(error: Error) -> DockerError {
+pub(super) fn to_docker_error(error: Error) -> DockerError {
     match error {
-        Error::DockerResponseServerError { status_code, message } => answered(status_code, &message),
-        Error::DockerStreamError { error } => answered(500, &error),
+        Error::DockerResponseServerError { status_code, message } => from_response(status_code, &message),
+        Error::DockerStreamError { error } => from_response(500, &error),
         Error::JsonDataError { .. } | Error::JsonSerdeError { .. } | Error::APIVersionParseError {} => {
             DockerError::Api { status: 200, text: format!("cannot parse the response: {error}") }
         }
@@ -58,7 +59,7 @@ pub(super) fn failed(error: Error) -> DockerError {
     }
 }
 
-fn answered(status: u16, text: &str) -> DockerError {
+fn from_response(status: u16, text: &str) -> DockerError {
     let text = shortened(text);
     if text.contains("no space left on device") || text.contains("disk quota exceeded") {
         return DockerError::NoSpace(text);
@@ -78,7 +79,7 @@ pub(super) fn is_not_running(error: &Error) -> bool {
 
 /// Returns whether the daemon is Podman.
 pub(super) async fn is_podman(api: &Api) -> Result<bool, DockerError> {
-    let components = api.version().await.map_err(failed)?.components.unwrap_or_default();
+    let components = api.version().await.map_err(to_docker_error)?.components.unwrap_or_default();
     Ok(components.iter().any(|component| component.name.starts_with("Podman")))
 }
 
@@ -89,13 +90,13 @@ pub(super) async fn log_driver(api: &Api) -> Result<&'static str, DockerError> {
 
 /// Returns whether a daemon warning means that a resource limit is not enforced. The daemon calls such a
 /// limit "discarded" and continues without it.
-pub(super) fn breaks_limit(warning: &str) -> bool {
+pub(super) fn is_limit_discarded(warning: &str) -> bool {
     let warning = warning.to_lowercase();
     warning.contains("discarded") && !warning.contains("published ports")
 }
 
 /// Returns whether the daemon responded with 404 Not Found.
-pub(super) fn is_absent(error: &Error) -> bool {
+pub(super) fn is_not_found(error: &Error) -> bool {
     matches!(error, Error::DockerResponseServerError { status_code: 404, .. })
 }
 
@@ -106,49 +107,51 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_have_meanings() {
+    fn daemon_errors_are_classified() {
         let server = |status_code, message: &str| {
-            failed(Error::DockerResponseServerError { status_code, message: message.to_owned() })
+            to_docker_error(Error::DockerResponseServerError { status_code, message: message.to_owned() })
         };
         assert!(matches!(server(500, "write x: no space left on device"), DockerError::NoSpace(_)));
         assert_eq!(server(409, "busy"), DockerError::Api { status: 409, text: "busy".into() });
-        assert!(matches!(failed(Error::RequestTimeoutError), DockerError::DaemonAbsent(_)));
+        assert!(matches!(to_docker_error(Error::RequestTimeoutError), DockerError::DaemonAbsent(_)));
         let absent = Error::SocketNotFoundError("/no/socket".into());
-        assert!(matches!(failed(absent), DockerError::DaemonAbsent(text) if text.contains("/no/socket")));
+        assert!(
+            matches!(to_docker_error(absent), DockerError::DaemonAbsent(text) if text.contains("/no/socket"))
+        );
     }
 
     #[test]
-    fn warnings_of_limits_are_told_from_others() {
+    fn discarded_limit_warnings_are_recognized() {
         for (broken, limit) in [("memory limit", "Limitation"), ("pids limit", "PIDs limit")] {
             let warning = format!(
                 "Your kernel does not support {broken} capabilities or the cgroup is not mounted. {limit} discarded."
             );
-            assert!(breaks_limit(&warning), "{warning}");
+            assert!(is_limit_discarded(&warning), "{warning}");
         }
-        assert!(!breaks_limit("Published ports are discarded when using host network mode"));
-        assert!(!breaks_limit(
+        assert!(!is_limit_discarded("Published ports are discarded when using host network mode"));
+        assert!(!is_limit_discarded(
             "Your kernel does not support swap limit capabilities. Memory limited without swap."
         ));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_container_between_two_states_is_asked_for_again() {
-        let asked = std::cell::Cell::new(0);
-        let answer = |known_from: u32| {
-            asked.set(asked.get() + 1);
+    async fn transitional_state_is_retried() {
+        let attempts = std::cell::Cell::new(0);
+        let respond = |known_from: u32| {
+            attempts.set(attempts.get() + 1);
             let unknown = || Error::DockerStreamError { error: "unknown variant `stopped`".into() };
-            if asked.get() < known_from { Err(unknown()) } else { Ok("exited") }
+            if attempts.get() < known_from { Err(unknown()) } else { Ok("exited") }
         };
-        assert_eq!(between_states(|| ready(answer(3))).await.unwrap(), "exited");
-        assert_eq!(asked.replace(0), 3);
-        assert!(between_states(|| ready(answer(u32::MAX))).await.is_err());
-        assert_eq!(asked.get(), ASKED_MAX);
+        assert_eq!(retry_transitional_state(|| ready(respond(3))).await.unwrap(), "exited");
+        assert_eq!(attempts.replace(0), 3);
+        assert!(retry_transitional_state(|| ready(respond(u32::MAX))).await.is_err());
+        assert_eq!(attempts.get(), STATE_ATTEMPTS_MAX);
     }
 
     #[tokio::test]
-    async fn a_daemon_that_is_not_there_is_named_so() {
-        let folder = tempfile::tempdir().unwrap();
-        let error = connect(&folder.path().join("docker.sock")).await.unwrap_err();
+    async fn missing_socket_is_daemon_absent() {
+        let directory = tempfile::tempdir().unwrap();
+        let error = connect(&directory.path().join("docker.sock")).await.unwrap_err();
         assert!(matches!(error, DockerError::DaemonAbsent(_)), "{error:?}");
     }
 }

@@ -98,7 +98,7 @@ pub enum DockerError {
 impl DockerError {
     /// Returns the reason shown to operators for a task that ends with this error, or `None` if the exit
     /// status is more informative.
-    pub(super) fn why(&self, is_container: bool) -> Option<String> {
+    pub(super) fn end_reason(&self, is_container: bool) -> Option<String> {
         match self {
             Self::ExitedBadly(_) | Self::ShuttingDown => None,
             Self::DaemonLost(_) | Self::ContainerGone => Some(self.to_string()),
@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_text_is_cut_between_characters() {
+    fn long_text_is_truncated_at_char_boundary() {
         let text = format!("x{}", "é".repeat(TEXT_BYTES_MAX));
         let cut = shortened(&text);
         assert!(cut.len() == TEXT_BYTES_MAX - 1 && text.starts_with(&cut));

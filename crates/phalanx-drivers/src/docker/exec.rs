@@ -14,9 +14,9 @@ use tokio::time::sleep;
 
 use super::class::{Exec, ExecOutput, Stats};
 use super::create::variables;
-use super::daemon::{failed, is_absent, is_not_running};
+use super::daemon::{is_not_found, is_not_running, to_docker_error};
 use super::error::DockerError;
-use super::policy::{check_names, check_words};
+use super::policy::{check_names, check_strings};
 
 /// The maximum combined size of a command's stdout and stderr in bytes: half the size limit of a response.
 pub const EXEC_OUTPUT_BYTES_MAX: usize = 512 << 10;
@@ -24,7 +24,7 @@ pub const EXEC_OUTPUT_BYTES_MAX: usize = 512 << 10;
 /// How many times to poll for a command's exit code after its streams close. The daemon learns the code
 /// slightly later.
 const EXIT_TRIES: u32 = 100;
-const EXIT_PAUSE: Duration = Duration::from_millis(20);
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Validates an exec request.
 pub(super) fn check(exec: &Exec) -> Result<(), DockerError> {
@@ -34,7 +34,7 @@ pub(super) fn check(exec: &Exec) -> Result<(), DockerError> {
     let variables = exec.environment.iter().flat_map(|(name, value)| [name, value]);
     let other = exec.folder.iter().chain(&exec.user);
     let count = exec.command.len() + exec.environment.len();
-    check_words(count, exec.command.iter().chain(variables).chain(other))?;
+    check_strings(count, exec.command.iter().chain(variables).chain(other))?;
     check_names(exec.environment.keys())
 }
 
@@ -58,7 +58,7 @@ pub(super) async fn run(api: &Api, container: &str, exec: Exec) -> Result<ExecOu
     };
     let mut output = Collected::default();
     while let Some(piece) = pieces.next().await {
-        output.push(piece.map_err(failed)?);
+        output.push(piece.map_err(to_docker_error)?);
     }
     let exit_code = exit_code(api, &id).await?;
     let Collected { stdout, stderr, is_cut } = output;
@@ -67,11 +67,11 @@ pub(super) async fn run(api: &Api, container: &str, exec: Exec) -> Result<ExecOu
 
 async fn exit_code(api: &Api, id: &str) -> Result<i64, DockerError> {
     for _ in 0..EXIT_TRIES {
-        let inspected = api.inspect_exec(id).await.map_err(failed)?;
+        let inspected = api.inspect_exec(id).await.map_err(to_docker_error)?;
         if let (Some(exit_code), Some(false) | None) = (inspected.exit_code, inspected.running) {
             return Ok(exit_code);
         }
-        sleep(EXIT_PAUSE).await;
+        sleep(EXIT_POLL_INTERVAL).await;
     }
     Err(DockerError::Api {
         status: 200,
@@ -89,10 +89,10 @@ struct Collected {
 
 impl Collected {
     fn push(&mut self, piece: LogOutput) {
-        let room = EXEC_OUTPUT_BYTES_MAX - self.stdout.len() - self.stderr.len();
+        let remaining = EXEC_OUTPUT_BYTES_MAX - self.stdout.len() - self.stderr.len();
         let is_stderr = matches!(piece, LogOutput::StdErr { .. });
         let bytes: Bytes = piece.into_bytes();
-        let taken = &bytes[..bytes.len().min(room)];
+        let taken = &bytes[..bytes.len().min(remaining)];
         self.is_cut |= taken.len() < bytes.len();
         if is_stderr { &mut self.stderr } else { &mut self.stdout }.extend_from_slice(taken);
     }
@@ -101,27 +101,30 @@ impl Collected {
 /// Returns a container's current resource usage.
 pub(super) async fn stats(api: &Api, container: &str) -> Result<Stats, DockerError> {
     let options = StatsOptionsBuilder::new().stream(false).one_shot(true).build();
-    let answer = Box::pin(api.stats(container, Some(options))).next().await;
-    answer.ok_or(DockerError::NotRunning)?.map(used).map_err(not_running)
+    let response = Box::pin(api.stats(container, Some(options))).next().await;
+    response.ok_or(DockerError::NotRunning)?.map(to_stats).map_err(not_running)
 }
 
-fn used(answer: ContainerStatsResponse) -> Stats {
-    let cpu = answer.cpu_stats.and_then(|cpu| cpu.cpu_usage);
-    let memory = answer.memory_stats.unwrap_or_default();
+fn to_stats(response: ContainerStatsResponse) -> Stats {
+    let cpu = response.cpu_stats.and_then(|cpu| cpu.cpu_usage);
+    let memory = response.memory_stats.unwrap_or_default();
     // Inactive page cache is reclaimable and does not count as usage. Its key differs between cgroup v1 and
     // v2.
-    let known = memory.stats.unwrap_or_default();
-    let files =
-        known.get("total_inactive_file").or_else(|| known.get("inactive_file")).copied().unwrap_or_default();
+    let counters = memory.stats.unwrap_or_default();
+    let files = counters
+        .get("total_inactive_file")
+        .or_else(|| counters.get("inactive_file"))
+        .copied()
+        .unwrap_or_default();
     let usage = memory.usage.unwrap_or_default();
     let mut stats = Stats {
         cpu_ns: cpu.and_then(|usage| usage.total_usage).unwrap_or_default(),
         memory_bytes: usage.checked_sub(files).unwrap_or(usage),
         memory_bytes_max: memory.limit.unwrap_or_default(),
-        processes: answer.pids_stats.and_then(|pids| pids.current).unwrap_or_default(),
+        processes: response.pids_stats.and_then(|pids| pids.current).unwrap_or_default(),
         ..Stats::default()
     };
-    for network in answer.networks.unwrap_or_default().into_values() {
+    for network in response.networks.unwrap_or_default().into_values() {
         stats.received_bytes += network.rx_bytes.unwrap_or_default();
         stats.sent_bytes += network.tx_bytes.unwrap_or_default();
     }
@@ -131,8 +134,8 @@ fn used(answer: ContainerStatsResponse) -> Stats {
 /// Converts a client error, mapping a missing or stopped container to [`DockerError::NotRunning`].
 fn not_running(error: Error) -> DockerError {
     match error {
-        error if is_not_running(&error) || is_absent(&error) => DockerError::NotRunning,
-        error => failed(error),
+        error if is_not_running(&error) || is_not_found(&error) => DockerError::NotRunning,
+        error => to_docker_error(error),
     }
 }
 
@@ -141,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn output_is_cut_at_the_cap() {
+    fn output_is_truncated_at_limit() {
         let mut output = Collected::default();
         output.push(LogOutput::StdOut { message: vec![b'a'; EXEC_OUTPUT_BYTES_MAX - 1].into() });
         output.push(LogOutput::StdErr { message: Bytes::from_static(b"b") });
@@ -152,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_command_is_refused() {
+    fn invalid_command_is_rejected() {
         check(&Exec { command: vec!["true".into()], ..Exec::default() }).unwrap();
         let variable = [("A=B".to_owned(), String::new())].into();
         for wrong in [

@@ -22,18 +22,18 @@ mod tests {
     use super::*;
 
     /// A slow, obviously correct reference implementation of glob matching.
-    fn by_definition(pattern: &[u8], text: &[u8]) -> bool {
+    fn reference_matches(pattern: &[u8], text: &[u8]) -> bool {
         match pattern.split_first() {
             None => text.is_empty(),
-            Some((b'*', rest)) => (0..=text.len()).any(|from| by_definition(rest, &text[from..])),
-            Some((byte, rest)) => text.first() == Some(byte) && by_definition(rest, &text[1..]),
+            Some((b'*', rest)) => (0..=text.len()).any(|from| reference_matches(rest, &text[from..])),
+            Some((byte, rest)) => text.first() == Some(byte) && reference_matches(rest, &text[1..]),
         }
     }
 
     proptest! {
         #[test]
-        fn as_by_definition(pattern in "[ab*]{0,8}", text in "[ab]{0,8}") {
-            prop_assert_eq!(matches(&pattern, &text), by_definition(pattern.as_bytes(), text.as_bytes()));
+        fn agrees_with_reference_implementation(pattern in "[ab*]{0,8}", text in "[ab]{0,8}") {
+            prop_assert_eq!(matches(&pattern, &text), reference_matches(pattern.as_bytes(), text.as_bytes()));
         }
     }
 }

@@ -14,18 +14,18 @@ use tokio::runtime::Handle;
 use tokio::sync::{OnceCell, Semaphore};
 use tokio::time::timeout;
 
-use super::checking::{Checks, fail, looked_at};
 use super::class::{Answer, Ask, Docker, Done, Exec, Finished, OutputState, Said, Tell, Work};
-use super::daemon::{breaks_limit, connect, failed, inspect, is_absent, log_driver};
+use super::cleanup::RemovalGuard;
+use super::control::{ContainerControl, Output, attach};
+use super::daemon::{connect, inspect, is_limit_discarded, is_not_found, log_driver, to_docker_error};
 use super::error::{DockerError, shortened};
-use super::orders::{Orders, Output, attach};
-use super::orphans::Maker;
+use super::health_check::{HealthChecker, fail, with_health_check};
+use super::monitor::{Ended, Monitor};
+use super::orphans::ContainerOwner;
 use super::policy::{Permit, Policy, PolicyError};
-use super::removal::Removal;
 use super::run::Run;
-use super::running::{Ended, Running};
 use super::tasks::{Registered, Tasks};
-use super::{create, exec, images, loading, orphans};
+use super::{archive, create, exec, images, orphans};
 use crate::explain::explained;
 use crate::output::OUT_OF_MEMORY;
 use crate::task_variables;
@@ -35,7 +35,7 @@ const STOP_SIGNAL: &str = "SIGTERM";
 
 /// How long a starting worker waits for the daemon. A daemon that hangs or is still starting must not keep
 /// the worker from joining its cluster.
-const OPENING_MAX: Duration = Duration::from_secs(5);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The [`JobHandler`] for [`Docker`], which runs containers within the limits of a policy.
 #[derive(Debug)]
@@ -47,13 +47,13 @@ pub struct Containers {
 #[derive(Debug)]
 struct Shared {
     policy: Policy,
-    maker: Maker,
+    owner: ContainerOwner,
     /// The daemon client, set once the daemon has responded and orphans have been handled.
     api: OnceCell<Api>,
     /// The log driver used for size-limited container logs.
     log_driver: OnceCell<&'static str>,
     tasks: Arc<Tasks>,
-    made: AtomicU64,
+    next_number: AtomicU64,
     /// The runtime that removes the containers of dropped tasks.
     runtime: Handle,
 }
@@ -73,8 +73,8 @@ impl Containers {
         worker: &NodeId,
         entropy: &dyn Entropy,
     ) -> Result<Self, PolicyError> {
-        let policy = policy.in_force()?;
-        let maker = Maker {
+        let policy = policy.validated()?;
+        let owner = ContainerOwner {
             cluster: cluster.to_owned(),
             worker: worker.to_string(),
             boot: format!("{:016x}", entropy.bits64()),
@@ -82,11 +82,11 @@ impl Containers {
         let free = Semaphore::new(policy.containers_max as usize);
         let shared = Shared {
             policy,
-            maker,
+            owner,
             api: OnceCell::new(),
             log_driver: OnceCell::new(),
             tasks: Arc::default(),
-            made: AtomicU64::new(0),
+            next_number: AtomicU64::new(0),
             runtime: Handle::current(),
         };
         let shared = Arc::new(shared);
@@ -97,7 +97,7 @@ impl Containers {
                 tracing::warn!(%error, "cannot initialize the Docker daemon connection; containers are unavailable for now");
             }
         });
-        if timeout(OPENING_MAX, opening).await.is_err() {
+        if timeout(STARTUP_TIMEOUT, opening).await.is_err() {
             tracing::warn!(
                 "the Docker daemon is slow to respond; starting the worker without waiting for it"
             );
@@ -108,22 +108,22 @@ impl Containers {
 
 impl JobHandler<Docker> for Containers {
     async fn task(&self, cx: TaskContext<Docker>, work: Work) -> Result<Done, DockerError> {
-        cx.note_program(work.words()).await;
+        cx.note_program(work.command_line()).await;
         let is_container = matches!(work, Work::Run(_));
         let ended = self.work(&cx, work).await;
         if let Ok(Done::Pulled(_) | Done::Loaded(_)) = &ended {
             cx.explain_end("the image is available").await;
         }
-        explained(&cx, ended, |error| error.why(is_container)).await
+        explained(&cx, ended, |error| error.end_reason(is_container)).await
     }
 
     fn tasks_max(&self) -> Option<usize> {
         Some(self.shared.policy.containers_max as usize)
     }
 
-    async fn request(&self, _: RequestContext, ask: Ask) -> Result<Answer, DockerError> {
+    async fn request(&self, _: RequestContext, request: Ask) -> Result<Answer, DockerError> {
         let shared = &self.shared;
-        match ask {
+        match request {
             Ask::Exec { task, exec } => Box::pin(shared.exec(&task, exec)).await,
             Ask::Stats(task) => {
                 let container = shared.container(&task)?;
@@ -131,7 +131,7 @@ impl JobHandler<Docker> for Containers {
             }
             Ask::Orphans => {
                 let (api, containers) = (shared.api().await?, shared.tasks.containers());
-                orphans::list(api, &shared.maker, &containers).await.map(Answer::Orphans)
+                orphans::list(api, &shared.owner, &containers).await.map(Answer::Orphans)
             }
             Ask::Remove(container) => Box::pin(shared.remove(container)).await,
             Ask::Output { task, from, wait_ms } => {
@@ -140,7 +140,7 @@ impl JobHandler<Docker> for Containers {
             }
             Ask::Containers => {
                 let (api, containers) = (shared.api().await?, shared.tasks.containers());
-                orphans::list_all(api, &shared.maker, &containers).await.map(Answer::Containers)
+                orphans::list_all(api, &shared.owner, &containers).await.map(Answer::Containers)
             }
             Ask::Images => images::list(shared.api().await?, &shared.policy).await.map(Answer::Images),
         }
@@ -159,7 +159,7 @@ impl Containers {
             }
             Work::Load => {
                 let Shared { policy, runtime, .. } = &*self.shared;
-                let work = async { loading::load(cx, self.shared.api().await?, policy, runtime).await };
+                let work = async { archive::load(cx, self.shared.api().await?, policy, runtime).await };
                 until_stopped(cx, Box::pin(work)).await.map(Done::Loaded)
             }
         }
@@ -169,7 +169,7 @@ impl Containers {
 /// Fails if the daemon's warnings show that a requested limit would not be enforced.
 fn check_limits(warnings: &[String]) -> Result<(), DockerError> {
     for warning in warnings {
-        if breaks_limit(warning) {
+        if is_limit_discarded(warning) {
             return Err(DockerError::Invalid(format!(
                 "the worker's Docker daemon cannot enforce a limit: {}; mount cgroups on that machine, \
                  or choose another worker",
@@ -212,7 +212,7 @@ impl Shared {
     async fn api(&self) -> Result<&Api, DockerError> {
         let begin = async || {
             let api = connect(&self.policy.socket).await?;
-            orphans::reconcile(&api, &self.maker, self.policy.on_orphans).await?;
+            orphans::reconcile(&api, &self.owner, self.policy.on_orphans).await?;
             Ok(api)
         };
         self.api.get_or_try_init(begin).await
@@ -222,40 +222,43 @@ impl Shared {
         self.tasks.container(task).ok_or(DockerError::NotRunning)
     }
 
-    fn register(&self, task: &TaskId, waits: bool) -> Registered {
-        let number = self.made.fetch_add(1, Ordering::Relaxed);
-        self.tasks.register(task, format!("phalanx-{}-{number}", self.maker.boot), waits)
+    fn register(&self, task: &TaskId, is_attached: bool) -> Registered {
+        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
+        self.tasks.register(task, format!("phalanx-{}-{number}", self.owner.boot), is_attached)
     }
 
     async fn run(self: &Arc<Self>, cx: &TaskContext<Docker>, mut run: Run) -> Result<Finished, DockerError> {
         let check = run.take_health()?;
         let time_limit = crate::timeout::take(&mut run.environment);
-        let (shared, tells_output, keeps) = (self.clone(), run.output_events, run.keep);
+        let (shared, emits_output, keeps) = (self.clone(), run.output_events, run.keep);
         let (is_attached, must_succeed) = (run.attached, run.must_succeed);
         let checked = cx.blocking(move || shared.policy.check(&run).map(|permit| (run, permit))).await;
         let (run, permit) = checked.map_err(|error| DockerError::Invalid(error.to_string()))??;
-        let address = run.reached_at(permit.address);
+        let address = run.probe_address(permit.address);
         let registered = self.register(cx.id(), is_attached);
         let api = self.api().await?;
-        let removal = Removal::new(api, &registered.container, keeps, &self.runtime);
+        let removal = RemovalGuard::new(api, &registered.container, keeps, &self.runtime);
         let start = Box::pin(self.start(cx, api, &registered.container, run, permit));
-        let (id, orders, output) = match until_stopped(cx, start).await {
+        let (id, control, output) = match until_stopped(cx, start).await {
             Ok(started) => started,
             Err(error) => {
-                removal.of_failed().await;
+                removal.remove_unstarted().await;
                 return Err(error);
             }
         };
-        let checks = check.map(|check| Checks { cx, check, orders: orders.clone(), address });
+        let checks = check.map(|check| HealthChecker { cx, check, control: control.clone(), address });
         let backlog = &*registered.backlog;
-        backlog.begin();
-        let running = Running::new(cx, orders, output, backlog)
-            .away_max(self.policy.daemon_away_max)
+        backlog.mark_started();
+        let running = Monitor::new(cx, control, output, backlog)
+            .reconnect_timeout(self.policy.daemon_away_max)
             .timeout(time_limit);
-        let running =
-            if tells_output { running.telling(self.policy.event_bytes_per_second_max) } else { running };
-        let (ended, unhealthy) = Box::pin(looked_at(checks, running.run())).await;
-        let Ended { mut finished, was_told_to_stop, has_timed_out } = ended?;
+        let running = if emits_output {
+            running.with_output_events(self.policy.event_bytes_per_second_max)
+        } else {
+            running
+        };
+        let (ended, unhealthy) = Box::pin(with_health_check(checks, running.run())).await;
+        let Ended { mut finished, stop_requested, has_timed_out } = ended?;
         let failure = time_limit.filter(|_| has_timed_out).map(crate::timeout::reason).or(unhealthy);
         if failure.is_none() {
             cx.program_ended(ProgramExit::Code(finished.exit_code)).await;
@@ -264,12 +267,12 @@ impl Shared {
             cx.explain_end(OUT_OF_MEMORY).await;
         }
         finished.kept = keeps.then_some(id);
-        removal.now().await;
+        removal.remove_exited().await;
         backlog.close(OutputState::Ended(finished.exit_code));
         if let Some(why) = failure {
             return fail(cx, finished, &why).await;
         }
-        if must_succeed && !was_told_to_stop { succeeded(cx, finished).await } else { Ok(finished) }
+        if must_succeed && !stop_requested { require_success(cx, finished).await } else { Ok(finished) }
     }
 
     /// Creates and starts a container. Attaches to its output before the start so that none is lost.
@@ -280,36 +283,37 @@ impl Shared {
         container: &str,
         mut run: Run,
         permit: Permit,
-    ) -> Result<(String, Orders, Output), DockerError> {
+    ) -> Result<(String, ContainerControl, Output), DockerError> {
         task_variables::add(cx, &mut run.environment);
         if run.keep {
             self.check_kept(api).await?;
         }
         images::ensure(cx, api, &self.policy, &permit.image, run.pull).await?;
-        let labels = self.maker.labels(&cx.id().to_string(), run.keep);
+        let labels = self.owner.labels(&cx.id().to_string(), run.keep);
         let log_driver = self.log_driver.get_or_try_init(|| log_driver(api)).await?;
         let log = create::log_config(log_driver, self.policy.log_bytes_max);
         let body = create::body(run, &permit, labels, log);
         let options = CreateContainerOptionsBuilder::new().name(container).build();
         let created = api.create_container(Some(options), body).await;
-        let created = created
-            .map_err(|error| if is_absent(&error) { not_found(&permit, error) } else { failed(error) })?;
+        let created = created.map_err(|error| {
+            if is_not_found(&error) { not_found(&permit, error) } else { to_docker_error(error) }
+        })?;
         check_limits(&created.warnings)?;
         let id = created.id;
-        let output = attach(api, container).await.map_err(failed)?;
-        api.start_container(container, None::<StartContainerOptions>).await.map_err(failed)?;
-        let inspected = inspect(api, container).await.map_err(failed)?;
-        let said = Said::Started { container: id.clone(), image: inspected.image.unwrap_or_default() };
-        cx.emit(said).await.map_err(|_| DockerError::ShuttingDown)?;
+        let output = attach(api, container).await.map_err(to_docker_error)?;
+        api.start_container(container, None::<StartContainerOptions>).await.map_err(to_docker_error)?;
+        let inspected = inspect(api, container).await.map_err(to_docker_error)?;
+        let event = Said::Started { container: id.clone(), image: inspected.image.unwrap_or_default() };
+        cx.emit(event).await.map_err(|_| DockerError::ShuttingDown)?;
         let stop_signal = inspected.config.and_then(|config| config.stop_signal);
         let stop_signal =
             stop_signal.filter(|signal| !signal.is_empty()).unwrap_or_else(|| STOP_SIGNAL.to_owned());
-        let orders = Orders { api: api.clone(), container: container.to_owned(), stop_signal };
-        Ok((id, orders, output))
+        let control = ContainerControl { api: api.clone(), container: container.to_owned(), stop_signal };
+        Ok((id, control, output))
     }
 
     async fn check_kept(&self, api: &Api) -> Result<(), DockerError> {
-        let found = orphans::find(api, &self.maker).await?;
+        let found = orphans::find(api, &self.owner).await?;
         let kept = found.iter().filter(|found| found.orphan.is_kept).count();
         if kept >= self.policy.kept_max as usize {
             return Err(DockerError::TooManyKept(self.policy.kept_max));
@@ -335,7 +339,7 @@ impl Shared {
 
     async fn remove(&self, container: String) -> Result<Answer, DockerError> {
         let api = self.api().await?;
-        let orphans = orphans::list(api, &self.maker, &self.tasks.containers()).await?;
+        let orphans = orphans::list(api, &self.owner, &self.tasks.containers()).await?;
         // Accept only the full ID of one of this worker's own orphans.
         if !orphans.iter().any(|orphan| orphan.container == container) {
             return Err(DockerError::NoSuchContainer(super::error::shortened(&container)));
@@ -347,7 +351,7 @@ impl Shared {
 
 /// Fails the task if a container that must succeed exited with a nonzero code. The details go to the task's
 /// log, which is all that the job supervisor sees.
-async fn succeeded(cx: &TaskContext<Docker>, finished: Finished) -> Result<Finished, DockerError> {
+async fn require_success(cx: &TaskContext<Docker>, finished: Finished) -> Result<Finished, DockerError> {
     if finished.exit_code == 0 {
         return Ok(finished);
     }
@@ -361,7 +365,7 @@ async fn succeeded(cx: &TaskContext<Docker>, finished: Finished) -> Result<Finis
 /// Converts a 404 from container creation. The daemon's message shows whether the image, a network or a
 /// volume is missing.
 fn not_found(permit: &Permit, error: bollard::errors::Error) -> DockerError {
-    match failed(error) {
+    match to_docker_error(error) {
         DockerError::Api { text, .. } if text.to_lowercase().contains("no such image") => {
             DockerError::ImageNotFound(permit.image.to_string())
         }

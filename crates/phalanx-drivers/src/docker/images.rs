@@ -11,7 +11,7 @@ use phalanx_jobs::TaskContext;
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::class::{Docker, ImageInfo, ORPHANS_MAX, Progress, Said};
-use super::daemon::{failed, is_absent};
+use super::daemon::{is_not_found, to_docker_error};
 use super::error::{DockerError, shortened};
 use super::policy::Policy;
 use super::reference::{Reference, Version};
@@ -40,14 +40,14 @@ pub(super) async fn ensure(
 pub(super) async fn id(api: &Api, image: &Reference) -> Result<Option<String>, DockerError> {
     match api.inspect_image(&image.to_string()).await {
         Ok(inspected) => Ok(inspected.id),
-        Err(error) if is_absent(&error) => Ok(None),
-        Err(error) => Err(failed(error)),
+        Err(error) if is_not_found(&error) => Ok(None),
+        Err(error) => Err(to_docker_error(error)),
     }
 }
 
 /// Lists the local images that the policy allows, one entry per reference, sorted by reference.
 pub(super) async fn list(api: &Api, policy: &Policy) -> Result<Vec<ImageInfo>, DockerError> {
-    let images = api.list_images(None::<ListImagesOptions>).await.map_err(failed)?;
+    let images = api.list_images(None::<ListImagesOptions>).await.map_err(to_docker_error)?;
     let mut listed: Vec<ImageInfo> = images.iter().flat_map(|image| infos(image, policy)).collect();
     listed.sort_by(|one, other| one.reference.cmp(&other.reference));
     listed.truncate(ORPHANS_MAX);
@@ -112,10 +112,10 @@ fn pull_failed(image: &Reference, error: Error) -> DockerError {
     {
         return DockerError::PullFailed { image, text: shortened(message) };
     }
-    if is_absent(&error) {
+    if is_not_found(&error) {
         return DockerError::ImageNotFound(image);
     }
-    match failed(error) {
+    match to_docker_error(error) {
         // The registry is reachable and does not have the image.
         DockerError::Api { text, .. } if text.contains("manifest unknown") => {
             DockerError::ImageNotFound(image)
@@ -131,7 +131,7 @@ mod tests {
 
     /// The daemon returns 404 both for a denied pull and for a missing image.
     #[test]
-    fn an_image_that_is_not_shown_may_be_there() {
+    fn denied_pull_is_not_reported_as_missing_image() {
         let image = Reference::parse("team/app:1").unwrap();
         let failed = |message: &str| {
             pull_failed(

@@ -41,11 +41,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_smaller_limit_is_in_force() {
+    fn smaller_limit_applies() {
         let policy = Limits { memory_bytes: Some(10), processes: Some(5), cpu_percent: None };
-        let asked = Limits { memory_bytes: Some(20), processes: Some(3), cpu_percent: Some(50) };
+        let requested = Limits { memory_bytes: Some(20), processes: Some(3), cpu_percent: Some(50) };
         let both = Limits { memory_bytes: Some(10), processes: Some(3), cpu_percent: Some(50) };
-        assert_eq!(policy.min(asked), both);
-        assert_eq!(asked.min(policy), both);
+        assert_eq!(policy.min(requested), both);
+        assert_eq!(requested.min(policy), both);
     }
 }

@@ -11,27 +11,27 @@
 //! capabilities, namespaces of the host or of other containers, volume driver options, kernel settings).
 //! [`Policy`] documents each thing that can be allowed and the access that it grants.
 
+mod archive;
 mod backlog;
-mod checking;
 mod class;
+mod cleanup;
 mod client;
+mod control;
 mod create;
 mod daemon;
 mod error;
 mod exec;
 mod glob;
 mod handler;
+mod health_check;
 mod images;
 mod limits;
-mod loading;
-mod orders;
+mod monitor;
 mod orphans;
 mod policy;
+mod position;
 mod reference;
-mod removal;
-mod resuming;
 mod run;
-mod running;
 mod tasks;
 
 pub use class::{

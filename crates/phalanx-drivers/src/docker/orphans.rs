@@ -12,21 +12,21 @@ use bollard::models::{ContainerSummary, ContainerSummaryStateEnum};
 use bollard::query_parameters::ListContainersOptions;
 
 use super::class::{Listed, ORPHANS_MAX, Orphan};
+use super::cleanup::force_remove_options;
 use super::create::{LABEL_BOOT, LABEL_CLUSTER, LABEL_KEPT, LABEL_TASK, LABEL_WORKER};
-use super::daemon::{between_states, failed, is_absent};
+use super::daemon::{is_not_found, retry_transitional_state, to_docker_error};
 use super::error::DockerError;
 use super::policy::OnOrphans;
-use super::removal::with_all;
 
 /// The identity of the worker that creates containers, stored in their labels.
 #[derive(Debug, Clone)]
-pub(super) struct Maker {
+pub(super) struct ContainerOwner {
     pub(super) cluster: String,
     pub(super) worker: String,
     pub(super) boot: String,
 }
 
-impl Maker {
+impl ContainerOwner {
     pub(super) fn labels(&self, task: &str, is_kept: bool) -> BTreeMap<String, String> {
         let mut labels = BTreeMap::from([
             (LABEL_CLUSTER.to_owned(), self.cluster.clone()),
@@ -43,24 +43,24 @@ impl Maker {
 
 /// A container that belongs to this worker.
 #[derive(Debug)]
-pub(super) struct Found {
+pub(super) struct OwnedContainer {
     pub(super) orphan: Orphan,
     name: String,
     is_of_this_boot: bool,
 }
 
 /// Lists all containers of this worker, from any boot.
-pub(super) async fn find(api: &Api, maker: &Maker) -> Result<Vec<Found>, DockerError> {
-    let labels = [(LABEL_CLUSTER, &maker.cluster), (LABEL_WORKER, &maker.worker)];
+pub(super) async fn find(api: &Api, owner: &ContainerOwner) -> Result<Vec<OwnedContainer>, DockerError> {
+    let labels = [(LABEL_CLUSTER, &owner.cluster), (LABEL_WORKER, &owner.worker)];
     let labels: Vec<String> = labels.iter().map(|(name, value)| format!("{name}={value}")).collect();
     let filters = [("label".to_owned(), labels)].into_iter().collect();
     let options =
         ListContainersOptions { all: true, filters: Some(filters), ..ListContainersOptions::default() };
-    let listed = between_states(|| api.list_containers(Some(options.clone()))).await;
-    Ok(listed.map_err(failed)?.into_iter().map(|summary| found(summary, maker)).collect())
+    let listed = retry_transitional_state(|| api.list_containers(Some(options.clone()))).await;
+    Ok(listed.map_err(to_docker_error)?.into_iter().map(|summary| from_summary(summary, owner)).collect())
 }
 
-fn found(summary: ContainerSummary, maker: &Maker) -> Found {
+fn from_summary(summary: ContainerSummary, owner: &ContainerOwner) -> OwnedContainer {
     let mut labels = summary.labels.unwrap_or_default();
     let is_running = !matches!(
         summary.state,
@@ -71,8 +71,8 @@ fn found(summary: ContainerSummary, maker: &Maker) -> Found {
         )
     );
     let name = summary.names.unwrap_or_default().into_iter().next().unwrap_or_default();
-    Found {
-        is_of_this_boot: labels.get(LABEL_BOOT) == Some(&maker.boot),
+    OwnedContainer {
+        is_of_this_boot: labels.get(LABEL_BOOT) == Some(&owner.boot),
         name: name.trim_start_matches('/').to_owned(),
         orphan: Orphan {
             container: summary.id.unwrap_or_default(),
@@ -86,8 +86,12 @@ fn found(summary: ContainerSummary, maker: &Maker) -> Found {
 }
 
 /// Applies the policy's `on_orphans` action to the containers of earlier boots.
-pub(super) async fn reconcile(api: &Api, maker: &Maker, on_orphans: OnOrphans) -> Result<(), DockerError> {
-    for Found { orphan, is_of_this_boot, .. } in find(api, maker).await? {
+pub(super) async fn reconcile(
+    api: &Api,
+    owner: &ContainerOwner,
+    on_orphans: OnOrphans,
+) -> Result<(), DockerError> {
+    for OwnedContainer { orphan, is_of_this_boot, .. } in find(api, owner).await? {
         let (container, task) = (&orphan.container, &orphan.task);
         if is_of_this_boot || (orphan.is_kept && !orphan.is_running) {
             continue;
@@ -111,10 +115,10 @@ pub(super) async fn reconcile(api: &Api, maker: &Maker, on_orphans: OnOrphans) -
 /// running tasks.
 pub(super) async fn list(
     api: &Api,
-    maker: &Maker,
+    owner: &ContainerOwner,
     running: &BTreeSet<String>,
 ) -> Result<Vec<Orphan>, DockerError> {
-    let all = find(api, maker).await?.into_iter();
+    let all = find(api, owner).await?.into_iter();
     let mut orphans: Vec<Orphan> =
         all.filter(|found| !running.contains(&found.name)).map(|found| found.orphan).collect();
     orphans.sort_by(|one, other| age(one).cmp(&age(other)));
@@ -125,10 +129,10 @@ pub(super) async fn list(
 /// Lists all containers of this worker, oldest first. `running` holds the container names of running tasks.
 pub(super) async fn list_all(
     api: &Api,
-    maker: &Maker,
+    owner: &ContainerOwner,
     running: &BTreeSet<String>,
 ) -> Result<Vec<Listed>, DockerError> {
-    let all = find(api, maker).await?.into_iter();
+    let all = find(api, owner).await?.into_iter();
     let mut listed: Vec<Listed> = all
         .map(|found| Listed { has_task: running.contains(&found.name), container: found.orphan })
         .collect();
@@ -143,8 +147,8 @@ fn age(orphan: &Orphan) -> (u64, &str) {
 
 /// Removes a container, killing it first if it is running. Succeeds if it is already gone.
 pub(super) async fn remove(api: &Api, container: &str) -> Result<(), DockerError> {
-    match api.remove_container(container, Some(with_all())).await {
-        Err(error) if !is_absent(&error) => Err(failed(error)),
+    match api.remove_container(container, Some(force_remove_options())).await {
+        Err(error) if !is_not_found(&error) => Err(to_docker_error(error)),
         _ => Ok(()),
     }
 }

@@ -124,31 +124,34 @@ fn full_name(name: &str) -> String {
 fn is_name(name: &str, with_stars: bool) -> bool {
     let Some((domain, path)) = name.split_once('/') else { return false };
     let (host, port) = domain.split_once(':').unwrap_or((domain, "1"));
-    let is_label = |label| is_word(label, |byte| byte.is_ascii_alphanumeric() || byte == b'-');
-    let is_port = is_word(port, |byte| byte.is_ascii_digit());
-    let is_part = |part| {
-        is_word(part, |byte| {
+    let is_label = |label| consists_of(label, |byte| byte.is_ascii_alphanumeric() || byte == b'-');
+    let is_port = consists_of(port, |byte| byte.is_ascii_digit());
+    let is_component = |component| {
+        consists_of(component, |byte| {
             byte.is_ascii_lowercase()
                 || byte.is_ascii_digit()
                 || b"._-".contains(&byte)
                 || (with_stars && byte == b'*')
-        }) && !part.starts_with('.')
+        }) && !component.starts_with('.')
     };
-    name.len() <= NAME_BYTES_MAX && host.split('.').all(is_label) && is_port && path.split('/').all(is_part)
+    name.len() <= NAME_BYTES_MAX
+        && host.split('.').all(is_label)
+        && is_port
+        && path.split('/').all(is_component)
 }
 
 fn is_tag(tag: &str, with_stars: bool) -> bool {
     let is_byte =
         |byte: u8| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte) || (with_stars && byte == b'*');
-    tag.len() <= TAG_BYTES_MAX && is_word(tag, is_byte) && !tag.starts_with(['.', '-'])
+    tag.len() <= TAG_BYTES_MAX && consists_of(tag, is_byte) && !tag.starts_with(['.', '-'])
 }
 
 fn is_digest(digest: &str) -> bool {
     let hex = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
-    digest.strip_prefix("sha256:").is_some_and(|digits| digits.len() == 64 && is_word(digits, hex))
+    digest.strip_prefix("sha256:").is_some_and(|digits| digits.len() == 64 && consists_of(digits, hex))
 }
 
-fn is_word(text: &str, is_byte: impl Fn(u8) -> bool) -> bool {
+fn consists_of(text: &str, is_byte: impl Fn(u8) -> bool) -> bool {
     !text.is_empty() && text.bytes().all(is_byte)
 }
 
@@ -171,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn each_spelling_becomes_the_full_one() {
+    fn references_are_normalized() {
         for (short, long) in [
             ("busybox", "docker.io/library/busybox:latest"),
             ("busybox:1.36", "docker.io/library/busybox:1.36"),
@@ -190,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_reference_is_none() {
+    fn invalid_reference_is_rejected() {
         let long = "x".repeat(300);
         for wrong in [
             "",
@@ -213,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn patterns_mean_what_they_name() {
+    fn patterns_match_only_intended_images() {
         assert!(allows("busybox", "busybox:1") && allows("busybox", &format!("busybox@{}", digest())));
         assert!(allows("busybox:1.*", "docker.io/library/busybox:1.36"));
         assert!(!allows("busybox:1.*", "busybox:2") && !allows("busybox:1.*", "busybox"));
@@ -228,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pattern_has_one_registry() {
+    fn wildcard_in_registry_is_rejected() {
         for wrong in ["*.example/app", "reg*.example/app", "example.org:*/app", "", "a:*/b", "a@*"] {
             assert_eq!(Pattern::parse(wrong), None, "{wrong}");
         }
@@ -237,7 +240,7 @@ mod tests {
     proptest! {
         /// An accepted reference is safe to use in a URL path sent to the daemon, and parses back to itself.
         #[test]
-        fn a_full_reference_is_harmless_and_stays_as_it_is(text in "[a-zA-Z0-9./:@*?#% _-]{0,40}") {
+        fn normalized_reference_is_url_safe_and_stable(text in "[a-zA-Z0-9./:@*?#% _-]{0,40}") {
             if let Some(reference) = full(&text) {
                 prop_assert!(!reference.contains(['?', '#', '%', ' ', '*']) && !reference.contains("/.."));
                 prop_assert_eq!(full(&reference), Some(reference));

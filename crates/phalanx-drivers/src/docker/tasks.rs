@@ -68,8 +68,13 @@ impl Tasks {
     }
 
     /// Registers a task and its container name. With `is_attached`, the backlog retains unread output.
-    pub(super) fn register(self: &Arc<Self>, task: &TaskId, container: String, waits: bool) -> Registered {
-        let backlog = Arc::new(Backlog::new(waits));
+    pub(super) fn register(
+        self: &Arc<Self>,
+        task: &TaskId,
+        container: String,
+        is_attached: bool,
+    ) -> Registered {
+        let backlog = Arc::new(Backlog::new(is_attached));
         let entry = Task { container: container.clone(), backlog: backlog.clone() };
         self.lock().running.insert(task.clone(), entry);
         Registered { tasks: self.clone(), task: task.clone(), container, backlog }
@@ -108,7 +113,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn output_outlives_its_task_and_gives_way_to_later_ones() {
+    async fn finished_task_output_is_retained_until_evicted() {
         let tasks = Arc::new(Tasks::default());
         let first = tasks.register(&task(1), "one".to_owned(), false);
         assert_eq!(tasks.container(&task(1)).as_deref(), Some("one"));

@@ -15,27 +15,27 @@ use tokio::time::{Instant, timeout};
 const PIECES_WAITING_MAX: usize = 32;
 
 /// How often the broadcast checks whether a slow consumer is starving another.
-const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+const LAG_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A consumer's end of a broadcast.
-pub(super) struct Taker {
+pub(super) struct Consumer {
     /// The chunks, followed by `None` at the end. A queue that closes without `None` was disconnected.
     pub(super) pieces: mpsc::Receiver<Option<Bytes>>,
     /// Closed without a value when the consumer is disconnected, so that it notices even while waiting for
     /// something other than the next chunk.
-    pub(super) cut: oneshot::Receiver<()>,
+    pub(super) disconnected: oneshot::Receiver<()>,
 }
 
 struct Queue {
     pieces: mpsc::Sender<Option<Bytes>>,
-    whole: oneshot::Sender<()>,
+    completed: oneshot::Sender<()>,
     /// The total time for which this consumer has starved others.
-    held_up: Duration,
+    lag: Duration,
 }
 
 impl Queue {
     /// Returns whether the consumer is connected and its queue is empty.
-    fn waits(&self) -> bool {
+    fn is_starved(&self) -> bool {
         !self.pieces.is_closed() && self.pieces.capacity() == self.pieces.max_capacity()
     }
 }
@@ -54,11 +54,11 @@ impl Broadcast {
     }
 
     /// Adds a consumer that receives all chunks sent from now on.
-    pub(super) fn add(&mut self) -> Taker {
+    pub(super) fn add(&mut self) -> Consumer {
         let (pieces, receiver) = mpsc::channel(PIECES_WAITING_MAX);
-        let (whole, cut) = oneshot::channel();
-        self.queues.push(Queue { pieces, whole, held_up: Duration::ZERO });
-        Taker { pieces: receiver, cut }
+        let (completed, disconnected) = oneshot::channel();
+        self.queues.push(Queue { pieces, completed, lag: Duration::ZERO });
+        Consumer { pieces: receiver, disconnected }
     }
 
     /// Returns whether all consumers are gone.
@@ -68,22 +68,22 @@ impl Broadcast {
 
     /// Sends a chunk to all consumers and removes those that are gone.
     pub(super) async fn send(&mut self, piece: &Bytes) {
-        self.give(Some(piece)).await;
+        self.send_to_all(Some(piece)).await;
     }
 
     /// Signals the end of the data to all consumers.
     pub(super) async fn finish(mut self) {
-        self.give(None).await;
+        self.send_to_all(None).await;
         for queue in self.queues {
             // A consumer that is gone needs no notification.
-            let _ = queue.whole.send(());
+            let _ = queue.completed.send(());
         }
     }
 
-    async fn give(&mut self, piece: Option<&Bytes>) {
+    async fn send_to_all(&mut self, piece: Option<&Bytes>) {
         let mut at = 0;
         while at < self.queues.len() {
-            if self.has_room(at).await {
+            if self.wait_for_capacity(at).await {
                 // The queue has capacity, so this fails only if the consumer is gone.
                 let _ = self.queues[at].pieces.try_send(piece.cloned());
                 at += 1;
@@ -95,7 +95,7 @@ impl Broadcast {
 
     /// Waits until a queue has capacity. Returns `false` if its consumer is gone or has delayed the others
     /// for too long.
-    async fn has_room(&mut self, at: usize) -> bool {
+    async fn wait_for_capacity(&mut self, at: usize) -> bool {
         loop {
             if self.queues[at].pieces.is_closed() {
                 return false;
@@ -104,11 +104,11 @@ impl Broadcast {
                 return true;
             }
             let begun = Instant::now();
-            let _ = timeout(LOOK_INTERVAL, self.queues[at].pieces.reserve()).await;
-            if self.queues.iter().any(Queue::waits) {
+            let _ = timeout(LAG_CHECK_INTERVAL, self.queues[at].pieces.reserve()).await;
+            if self.queues.iter().any(Queue::is_starved) {
                 let queue = &mut self.queues[at];
-                queue.held_up += begun.elapsed();
-                if queue.held_up > self.lag_max {
+                queue.lag += begun.elapsed();
+                if queue.lag > self.lag_max {
                     return false;
                 }
             }
@@ -126,9 +126,9 @@ mod tests {
         Bytes::from(vec![number])
     }
 
-    async fn drain(mut taker: Taker) -> (usize, bool) {
+    async fn drain(mut consumer: Consumer) -> (usize, bool) {
         let mut count = 0;
-        while let Some(piece) = taker.pieces.recv().await {
+        while let Some(piece) = consumer.pieces.recv().await {
             match piece {
                 Some(_) => count += 1,
                 None => return (count, true),
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn all_get_all_and_one_that_stalls_is_cut_off() {
+    async fn stalled_consumer_is_disconnected_and_others_finish() {
         let mut broadcast = Broadcast::new(LAG_MAX);
         let [one, two, mut stalled, gone] = std::array::from_fn(|_| broadcast.add());
         drop(gone);
@@ -157,11 +157,11 @@ mod tests {
             left += 1;
         }
         assert_eq!(left, PIECES_WAITING_MAX);
-        assert!(stalled.cut.await.is_err(), "the consumer is notified of the disconnection");
+        assert!(stalled.disconnected.await.is_err(), "the consumer is notified of the disconnection");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_that_is_always_slower_holds_up_the_others_no_longer_than_it_may() {
+    async fn slow_consumer_delays_others_by_at_most_lag_max() {
         let mut broadcast = Broadcast::new(LAG_MAX);
         let (fast, mut slow) = (tokio::spawn(drain(broadcast.add())), broadcast.add());
         let slow = tokio::spawn(async move {
@@ -184,12 +184,12 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn while_nobody_else_waits_a_slow_one_has_all_the_time() {
+    async fn equally_slow_consumers_are_not_disconnected() {
         let mut broadcast = Broadcast::new(LAG_MAX);
-        let takers = [broadcast.add(), broadcast.add()].map(|mut taker| {
+        let consumers = [broadcast.add(), broadcast.add()].map(|mut consumer| {
             tokio::spawn(async move {
                 let mut count = 0;
-                while let Some(Some(_)) = taker.pieces.recv().await {
+                while let Some(Some(_)) = consumer.pieces.recv().await {
                     tokio::time::sleep(Duration::from_millis(100)).await;
                     count += 1;
                 }
@@ -200,8 +200,8 @@ mod tests {
             broadcast.send(&piece(number)).await;
         }
         broadcast.finish().await;
-        for taker in takers {
-            assert_eq!(taker.await.unwrap(), 200);
+        for consumer in consumers {
+            assert_eq!(consumer.await.unwrap(), 200);
         }
     }
 }

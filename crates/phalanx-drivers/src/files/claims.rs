@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use super::error::FilesError;
 
 /// How long a call may take to release its claim: the longest that one write to a slow disk takes.
-const RELEASE_MAX: Duration = Duration::from_secs(30);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The active claims by name, at most one per running transfer.
 #[derive(Debug, Default)]
@@ -32,16 +32,16 @@ impl Claims {
     /// [`FilesError::InUse`] if the previous holder does not release its claim in time.
     pub(super) async fn claim(&self, name: &str) -> Result<Claim, FilesError> {
         loop {
-            let before = match self.take(name) {
+            let before = match self.try_claim(name) {
                 Ok(claim) => return Ok(claim),
                 Err(before) => before,
             };
             before.send_replace(true);
-            timeout(RELEASE_MAX, before.closed()).await.map_err(|_| FilesError::InUse)?;
+            timeout(RELEASE_TIMEOUT, before.closed()).await.map_err(|_| FilesError::InUse)?;
         }
     }
 
-    fn take(&self, name: &str) -> Result<Claim, watch::Sender<bool>> {
+    fn try_claim(&self, name: &str) -> Result<Claim, watch::Sender<bool>> {
         let mut claimed = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         claimed.retain(|_, claim| !claim.is_closed());
         if let Some(before) = claimed.get(name) {
@@ -55,10 +55,10 @@ impl Claims {
 
 impl Claim {
     /// Resolves when a later call asks for this claim.
-    pub(super) fn wanted(&self) -> impl Future<Output = ()> + Send + use<> {
-        let mut wanted = self.0.clone();
+    pub(super) fn superseded(&self) -> impl Future<Output = ()> + Send + use<> {
+        let mut superseded = self.0.clone();
         async move {
-            if wanted.wait_for(|wanted| *wanted).await.is_err() {
+            if superseded.wait_for(|superseded| *superseded).await.is_err() {
                 std::future::pending().await
             }
         }
@@ -77,11 +77,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_later_claim_waits_until_the_earlier_one_has_let_go() {
+    async fn later_claim_waits_for_release() {
         let claims = Claims::default();
         let first = claims.claim("a").await.unwrap();
         let other = claims.claim("b").await.unwrap();
-        let (mut wanted, mut unwanted) = (Box::pin(first.wanted()), Box::pin(other.wanted()));
+        let (mut wanted, mut unwanted) = (Box::pin(first.superseded()), Box::pin(other.superseded()));
         assert!(poll(&mut wanted).is_pending());
         let mut second = Box::pin(claims.claim("a"));
         assert!(poll(&mut second).is_pending());
@@ -89,6 +89,6 @@ mod tests {
         assert!(poll(&mut second).is_pending());
         drop(first);
         let second = second.await.unwrap();
-        assert!(poll(&mut Box::pin(second.wanted())).is_pending(), "the new claim is not superseded");
+        assert!(poll(&mut Box::pin(second.superseded())).is_pending(), "the new claim is not superseded");
     }
 }

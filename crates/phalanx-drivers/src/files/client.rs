@@ -10,18 +10,18 @@ use tokio::time::{Instant, sleep};
 
 use super::class::{Progress, Receipt};
 use super::error::FilesError;
-use super::{local, receiving, sending};
+use super::{download, local, upload};
 
 /// The deadline for one command. The worker may have to hash 256 MiB on a slow disk before it replies.
-const QUESTION_MAX: Duration = Duration::from_secs(120);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The default time for which a copy is retried without progress.
-const PATIENCE: Duration = Duration::from_secs(60);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The initial retry backoff, doubled up to [`BACKOFF_MAX`].
-const PAUSE_MIN: Duration = Duration::from_millis(100);
+const BACKOFF_MIN: Duration = Duration::from_millis(100);
 /// The maximum retry backoff.
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
 /// An error from uploading or downloading a file or directory.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -51,10 +51,10 @@ pub enum FilesClientError {
 
 impl FilesClientError {
     /// Fills in the remote or local path if the error has none.
-    fn named(self, there: &str, here: &str) -> Self {
+    fn with_default_path(self, remote: &str, local: &str) -> Self {
         match self {
-            Self::Worker(error) => Self::Worker(error.named(there)),
-            Self::Local(error) => Self::Local(error.named(here)),
+            Self::Worker(error) => Self::Worker(error.with_default_path(remote)),
+            Self::Local(error) => Self::Local(error.with_default_path(local)),
             error => error,
         }
     }
@@ -67,52 +67,52 @@ fn seconds(time: &Duration) -> f64 {
 
 /// The failure of one copy attempt, classified for retrying.
 #[derive(Debug)]
-pub(super) enum Ended {
+pub(super) enum AttemptError {
     /// A retry would fail in the same way.
-    Finally(FilesClientError),
+    Fatal(FilesClientError),
     /// The attempt was interrupted, and a retry may make progress.
-    Again(String),
+    Retry(String),
     /// The worker did not confirm the task's start. A retry may succeed, but this attempt's duration counts
     /// toward the retry timeout.
-    Away(String),
+    Unconfirmed(String),
     /// The worker was unreachable or refused the task. Retried like [`Unconfirmed`](Self::Unconfirmed).
-    Absent(String),
+    NotStarted(String),
 }
 
-impl From<FilesError> for Ended {
+impl From<FilesError> for AttemptError {
     /// Classifies an error that occurred on the local node.
     fn from(error: FilesError) -> Self {
-        if error.may_pass() {
-            Self::Again(error.to_string())
+        if error.is_transient() {
+            Self::Retry(error.to_string())
         } else {
-            Self::Finally(FilesClientError::Local(error))
+            Self::Fatal(FilesClientError::Local(error))
         }
     }
 }
 
 /// A callback that receives the progress of a copy.
-pub(super) type Tell = Arc<dyn Fn(Progress) + Send + Sync>;
+pub(super) type ProgressCallback = Arc<dyn Fn(Progress) + Send + Sync>;
 
 /// A callback that receives each entry that is skipped.
-pub(super) type LeaveOut = Arc<dyn Fn(&FilesError) + Send + Sync>;
+pub(super) type SkipCallback = Arc<dyn Fn(&FilesError) + Send + Sync>;
 
 /// The state shared by all attempts of one copy.
 pub(super) struct Call {
     pub(super) worker: WorkerHandle,
     pub(super) root: String,
     pub(super) path: String,
-    pub(super) tell: Option<Tell>,
-    pub(super) leave_out: Option<LeaveOut>,
+    pub(super) on_progress: Option<ProgressCallback>,
+    pub(super) on_skip: Option<SkipCallback>,
     /// Whether a directory may be downloaded.
-    pub(super) takes_folders: bool,
+    pub(super) allows_directories: bool,
     /// The furthest offset that any attempt has reached.
-    pub(super) best: u64,
+    pub(super) furthest: u64,
 }
 
 impl Call {
     /// Reports progress to the callback, if there is one.
-    pub(super) fn tell(&self, bytes: u64, bytes_total: u64) {
-        if let Some(callback) = &self.tell {
+    pub(super) fn report_progress(&self, bytes: u64, bytes_total: u64) {
+        if let Some(callback) = &self.on_progress {
             callback(Progress { bytes, bytes_total });
         }
     }
@@ -123,23 +123,23 @@ impl Call {
 #[derive(Clone)]
 pub struct FilesClient {
     worker: WorkerHandle,
-    patience: Duration,
-    tell: Option<Tell>,
-    leave_out: Option<LeaveOut>,
-    takes_folders: bool,
+    retry_timeout: Duration,
+    on_progress: Option<ProgressCallback>,
+    on_skip: Option<SkipCallback>,
+    allows_directories: bool,
 }
 
 impl FilesClient {
     /// Creates a client for the files of `worker`.
     #[must_use]
     pub fn new(worker: WorkerHandle) -> Self {
-        let options = CallOptions { deadline: QUESTION_MAX, ..CallOptions::default() };
+        let options = CallOptions { deadline: COMMAND_TIMEOUT, ..CallOptions::default() };
         Self {
             worker: worker.with(options),
-            patience: PATIENCE,
-            tell: None,
-            leave_out: None,
-            takes_folders: true,
+            retry_timeout: RETRY_TIMEOUT,
+            on_progress: None,
+            on_skip: None,
+            allows_directories: true,
         }
     }
 
@@ -148,21 +148,21 @@ impl FilesClient {
     /// retry it with a new handle.
     #[must_use]
     pub fn patience(mut self, patience: Duration) -> Self {
-        self.patience = patience;
+        self.retry_timeout = patience;
         self
     }
 
     /// Makes downloads fail if the path is a directory.
     #[must_use]
     pub fn files_only(mut self) -> Self {
-        self.takes_folders = false;
+        self.allows_directories = false;
         self
     }
 
     /// Sets a callback that receives the progress after each chunk. The callback must not block.
     #[must_use]
-    pub fn progress(mut self, tell: impl Fn(Progress) + Send + Sync + 'static) -> Self {
-        self.tell = Some(Arc::new(tell));
+    pub fn progress(mut self, callback: impl Fn(Progress) + Send + Sync + 'static) -> Self {
+        self.on_progress = Some(Arc::new(callback));
         self
     }
 
@@ -170,8 +170,8 @@ impl FilesClient {
     /// that are not UTF-8, and symbolic links that point outside the directory. An entry may be reported
     /// again after a lost link. Without this option, a directory with such entries is rejected.
     #[must_use]
-    pub fn leave_out(mut self, tell: impl Fn(&FilesError) + Send + Sync + 'static) -> Self {
-        self.leave_out = Some(Arc::new(tell));
+    pub fn leave_out(mut self, callback: impl Fn(&FilesError) + Send + Sync + 'static) -> Self {
+        self.on_skip = Some(Arc::new(callback));
         self
     }
 
@@ -201,8 +201,8 @@ impl FilesClient {
     ) -> Result<Receipt, FilesClientError> {
         let from = from.as_ref().to_owned();
         let opened = local::run(move || local::source(&from)).await.map_err(FilesClientError::Local)?;
-        leave_out(opened.left_out(), self.leave_out.as_ref()).map_err(FilesClientError::Local)?;
-        let outgoing = sending::Outgoing::new(opened);
+        report_skipped(opened.skipped(), self.on_skip.as_ref()).map_err(FilesClientError::Local)?;
+        let outgoing = upload::Outgoing::new(opened);
         Box::pin(self.put_outgoing(self.call(root, path), &outgoing, true)).await
     }
 
@@ -211,18 +211,18 @@ impl FilesClient {
     pub(super) async fn put_outgoing(
         &self,
         mut call: Call,
-        outgoing: &sending::Outgoing,
+        outgoing: &upload::Outgoing,
         is_first: bool,
     ) -> Result<Receipt, FilesClientError> {
-        let mut tries = Tries { is_first, ..Tries::new(self.patience) };
+        let mut retries = Retries { is_first, ..Retries::new(self.retry_timeout) };
         loop {
-            let (before, begun) = (call.best, Instant::now());
+            let (before, begun) = (call.furthest, Instant::now());
             // Boxed, so that the caller's own future stays small.
-            match Box::pin(sending::put(&mut call, outgoing, tries.is_first)).await {
+            match Box::pin(upload::put(&mut call, outgoing, retries.is_first)).await {
                 Ok(receipt) => return Ok(receipt),
                 Err(ended) => {
-                    let again = tries.again(&call, ended, begun, call.best > before).await;
-                    again.map_err(|error| error.named(&call.path, ""))?;
+                    let again = retries.back_off(&call, ended, begun, call.furthest > before).await;
+                    again.map_err(|error| error.with_default_path(&call.path, ""))?;
                 }
             }
         }
@@ -241,16 +241,17 @@ impl FilesClient {
         to: impl AsRef<Path>,
     ) -> Result<Receipt, FilesClientError> {
         let to = to.as_ref().to_owned();
-        let here = to.to_string_lossy().into_owned();
-        let (folder, name) = local::run(move || local::place(&to)).await.map_err(FilesClientError::Local)?;
-        let (mut call, mut tries) = (self.call(root, path), Tries::new(self.patience));
+        let local_path = to.to_string_lossy().into_owned();
+        let (directory, name) =
+            local::run(move || local::destination(&to)).await.map_err(FilesClientError::Local)?;
+        let (mut call, mut retries) = (self.call(root, path), Retries::new(self.retry_timeout));
         loop {
-            let (before, begun) = (call.best, Instant::now());
-            match Box::pin(receiving::get(&mut call, &folder, &name, tries.is_first)).await {
+            let (before, begun) = (call.furthest, Instant::now());
+            match Box::pin(download::get(&mut call, &directory, &name, retries.is_first)).await {
                 Ok(receipt) => return Ok(receipt),
                 Err(ended) => {
-                    let again = tries.again(&call, ended, begun, call.best > before).await;
-                    again.map_err(|error| error.named(&call.path, &here))?;
+                    let again = retries.back_off(&call, ended, begun, call.furthest > before).await;
+                    again.map_err(|error| error.with_default_path(&call.path, &local_path))?;
                 }
             }
         }
@@ -265,72 +266,72 @@ impl FilesClient {
             worker: self.worker.clone(),
             root: root.to_owned(),
             path: path.to_owned(),
-            tell: self.tell.clone(),
-            leave_out: self.leave_out.clone(),
-            takes_folders: self.takes_folders,
-            best: 0,
+            on_progress: self.on_progress.clone(),
+            on_skip: self.on_skip.clone(),
+            allows_directories: self.allows_directories,
+            furthest: 0,
         }
     }
 }
 
 /// Passes each skipped entry to the callback or, if there is none, returns the first one as an error.
-pub(super) fn leave_out(
-    mut left_out: impl Iterator<Item = FilesError>,
-    tell: Option<&LeaveOut>,
+pub(super) fn report_skipped(
+    mut skipped: impl Iterator<Item = FilesError>,
+    on_skip: Option<&SkipCallback>,
 ) -> Result<(), FilesError> {
-    match tell {
-        Some(tell) => left_out.for_each(|error| tell(&error)),
-        None => left_out.next().map_or(Ok(()), Err)?,
+    match on_skip {
+        Some(on_skip) => skipped.for_each(|error| on_skip(&error)),
+        None => skipped.next().map_or(Ok(()), Err)?,
     }
     Ok(())
 }
 
 /// The retry state of one copy, which backs off between attempts until one succeeds or the retry timeout
 /// expires.
-struct Tries {
-    patience: Duration,
+struct Retries {
+    retry_timeout: Duration,
     waited: Duration,
-    pause: Duration,
+    backoff: Duration,
     is_first: bool,
 }
 
-impl Tries {
-    fn new(patience: Duration) -> Self {
-        Self { patience, waited: Duration::ZERO, pause: PAUSE_MIN, is_first: true }
+impl Retries {
+    fn new(retry_timeout: Duration) -> Self {
+        Self { retry_timeout, waited: Duration::ZERO, backoff: BACKOFF_MIN, is_first: true }
     }
 
     /// Waits for the backoff before the next attempt, or returns the final error if the copy should not be
     /// retried.
-    async fn again(
+    async fn back_off(
         &mut self,
         call: &Call,
-        ended: Ended,
+        ended: AttemptError,
         begun: Instant,
-        got_farther: bool,
+        made_progress: bool,
     ) -> Result<(), FilesClientError> {
         let why = match ended {
-            Ended::Finally(error) => return Err(error),
-            Ended::Again(why) => why,
-            Ended::Away(why) | Ended::Absent(why) => {
+            AttemptError::Fatal(error) => return Err(error),
+            AttemptError::Retry(why) => why,
+            AttemptError::Unconfirmed(why) | AttemptError::NotStarted(why) => {
                 self.waited += begun.elapsed();
                 why
             }
         };
-        if got_farther {
-            (self.waited, self.pause) = (Duration::ZERO, PAUSE_MIN);
+        if made_progress {
+            (self.waited, self.backoff) = (Duration::ZERO, BACKOFF_MIN);
         }
         if call.worker.is_cut_off() {
             // Retrying with this handle cannot succeed.
             let (waited, why) = (begun.elapsed(), "the connection to the control node was lost".to_owned());
             return Err(FilesClientError::GaveUp { waited, why });
         }
-        if self.waited >= self.patience {
+        if self.waited >= self.retry_timeout {
             return Err(FilesClientError::GaveUp { waited: self.waited, why });
         }
         tracing::debug!(why, "file transfer interrupted; retrying");
-        sleep(self.pause).await;
-        self.waited += self.pause;
-        self.pause = (self.pause * 2).min(PAUSE_MAX);
+        sleep(self.backoff).await;
+        self.waited += self.backoff;
+        self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
         self.is_first = false;
         Ok(())
     }

@@ -17,10 +17,10 @@ use super::path::{DEPTH_MAX, is_name};
 
 /// The type of the file system object at a name, if any.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Found {
-    Nothing,
+pub(super) enum FileKind {
+    Missing,
     File,
-    Folder,
+    Directory,
     SymbolicLink,
     Other,
 }
@@ -29,7 +29,7 @@ pub(super) enum Found {
 #[derive(Debug)]
 pub(super) struct Dir(OwnedFd);
 
-const FOLDER: OFlags = OFlags::DIRECTORY.union(OFlags::CLOEXEC).union(OFlags::NOFOLLOW);
+const DIRECTORY: OFlags = OFlags::DIRECTORY.union(OFlags::CLOEXEC).union(OFlags::NOFOLLOW);
 /// The flags for opening a file. Non-blocking, because the name may turn out to be a FIFO without a writer.
 const FILE: OFlags = OFlags::CLOEXEC.union(OFlags::NOFOLLOW).union(OFlags::NONBLOCK).union(OFlags::NOCTTY);
 
@@ -42,34 +42,34 @@ impl Dir {
     }
 
     /// Duplicates the directory handle.
-    pub(super) fn again(&self) -> Result<Self, FilesError> {
+    pub(super) fn try_clone(&self) -> Result<Self, FilesError> {
         Ok(Self(self.0.try_clone().at("")?))
     }
 
     /// Opens the subdirectory `name`.
-    pub(super) fn folder(&self, name: &str) -> Result<Self, FilesError> {
-        let opened = fs::openat(&self.0, name, FOLDER, Mode::empty());
-        self.explained(opened, name).map(Self)
+    pub(super) fn open_dir(&self, name: &str) -> Result<Self, FilesError> {
+        let opened = fs::openat(&self.0, name, DIRECTORY, Mode::empty());
+        self.refine_error(opened, name).map(Self)
     }
 
     /// Opens the subdirectory `name`, creating it if it does not exist.
-    pub(super) fn make_folder(&self, name: &str, mode: u32) -> Result<Self, FilesError> {
+    pub(super) fn create_dir(&self, name: &str, mode: u32) -> Result<Self, FilesError> {
         match fs::mkdirat(&self.0, name, mode_of(mode)) {
             Ok(()) => self.sync(name)?,
             Err(rustix::io::Errno::EXIST) => {}
             Err(error) => return Err(error).at(name),
         }
-        self.folder(name)
+        self.open_dir(name)
     }
 
     /// Opens the directory at the given path components.
     pub(super) fn walk(&self, names: &[String]) -> Result<Self, FilesError> {
-        names.iter().try_fold(self.again()?, |folder, name| folder.folder(name))
+        names.iter().try_fold(self.try_clone()?, |directory, name| directory.open_dir(name))
     }
 
     /// Opens the directory at the given path components, creating any that are missing.
-    pub(super) fn make_way(&self, names: &[String]) -> Result<Self, FilesError> {
-        names.iter().try_fold(self.again()?, |folder, name| folder.make_folder(name, 0o755))
+    pub(super) fn create_dir_all(&self, names: &[String]) -> Result<Self, FilesError> {
+        names.iter().try_fold(self.try_clone()?, |directory, name| directory.create_dir(name, 0o755))
     }
 
     /// Opens a file for reading.
@@ -78,7 +78,7 @@ impl Dir {
     }
 
     /// Opens a file for writing without truncating it. A missing file is created with mode 0600.
-    pub(super) fn make_file(&self, name: &str) -> Result<File, FilesError> {
+    pub(super) fn create_file(&self, name: &str) -> Result<File, FilesError> {
         self.open_file(name, OFlags::RDWR | OFlags::CREATE)
     }
 
@@ -89,7 +89,7 @@ impl Dir {
 
     fn open_file(&self, name: &str, flags: OFlags) -> Result<File, FilesError> {
         let opened = fs::openat(&self.0, name, FILE | flags, mode_of(0o600));
-        let file = File::from(self.explained(opened, name)?);
+        let file = File::from(self.refine_error(opened, name)?);
         let kind = file.metadata().at(name)?.file_type();
         match kind {
             _ if kind.is_file() => Ok(file),
@@ -105,11 +105,11 @@ impl Dir {
 
     /// Refines an open error by checking the type of `name`, because the error code alone does not
     /// distinguish a link from a file.
-    fn explained(&self, opened: rustix::io::Result<OwnedFd>, name: &str) -> Result<OwnedFd, FilesError> {
+    fn refine_error(&self, opened: rustix::io::Result<OwnedFd>, name: &str) -> Result<OwnedFd, FilesError> {
         let path = || name.to_owned();
         opened.at(name).map_err(|error| match self.find(name) {
-            Ok(Found::SymbolicLink) => FilesError::SymbolicLink { path: path() },
-            Ok(Found::Other) => FilesError::NotAFile { path: path() },
+            Ok(FileKind::SymbolicLink) => FilesError::SymbolicLink { path: path() },
+            Ok(FileKind::Other) => FilesError::NotAFile { path: path() },
             _ => error,
         })
     }
@@ -123,13 +123,13 @@ impl Dir {
     }
 
     /// Returns the type of the object at `name`, without following links.
-    pub(super) fn find(&self, name: &str) -> Result<Found, FilesError> {
-        let Some(stat) = self.stat(name)? else { return Ok(Found::Nothing) };
+    pub(super) fn find(&self, name: &str) -> Result<FileKind, FilesError> {
+        let Some(stat) = self.stat(name)? else { return Ok(FileKind::Missing) };
         Ok(match FileType::from_raw_mode(stat.st_mode) {
-            FileType::RegularFile => Found::File,
-            FileType::Directory => Found::Folder,
-            FileType::Symlink => Found::SymbolicLink,
-            _ => Found::Other,
+            FileType::RegularFile => FileKind::File,
+            FileType::Directory => FileKind::Directory,
+            FileType::Symlink => FileKind::SymbolicLink,
+            _ => FileKind::Other,
         })
     }
 
@@ -201,7 +201,7 @@ impl Dir {
     }
 
     /// Removes an empty directory if it exists.
-    pub(super) fn remove_folder(&self, name: &str) -> Result<(), FilesError> {
+    pub(super) fn remove_dir(&self, name: &str) -> Result<(), FilesError> {
         match fs::unlinkat(&self.0, name, AtFlags::REMOVEDIR) {
             Ok(()) | Err(rustix::io::Errno::NOENT) => Ok(()),
             Err(error) => Err(error).at(name),
@@ -214,21 +214,21 @@ impl Dir {
     }
 
     fn remove_below(&self, name: &str, depth_left: usize) -> Result<(), FilesError> {
-        if self.find(name)? != Found::Folder {
+        if self.find(name)? != FileKind::Directory {
             return self.remove_file(name);
         }
         if depth_left == 0 {
             return Err(FilesError::TooMany { entries_max: 2 * DEPTH_MAX as u64 });
         }
-        let folder = self.folder(name)?;
+        let directory = self.open_dir(name)?;
         // Entries cannot be removed from a read-only directory.
-        folder.let_owner_write()?;
-        for inner in folder.names(usize::MAX)? {
+        directory.let_owner_write()?;
+        for inner in directory.names(usize::MAX)? {
             if inner.is_plain {
-                folder.remove_below(&inner.text, depth_left - 1)?;
+                directory.remove_below(&inner.text, depth_left - 1)?;
             }
         }
-        self.remove_folder(name)
+        self.remove_dir(name)
     }
 
     /// Locks the directory exclusively for the lifetime of this handle.

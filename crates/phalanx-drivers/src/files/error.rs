@@ -148,7 +148,7 @@ pub enum FilesError {
 
 impl FilesError {
     /// Converts an I/O error on `path`.
-    pub(super) fn of(path: &str, error: &io::Error) -> Self {
+    pub(super) fn from_io(path: &str, error: &io::Error) -> Self {
         let path = shown(path);
         let errno = error.raw_os_error().map(Errno::from_raw_os_error);
         match errno {
@@ -167,7 +167,7 @@ impl FilesError {
     /// Sets the error's path if it is empty. The top entry of a copy has no name other than the one it was
     /// requested by.
     #[must_use]
-    pub(super) fn named(mut self, name: &str) -> Self {
+    pub(super) fn with_default_path(mut self, name: &str) -> Self {
         if let Some(path) = self.path_mut()
             && path.is_empty()
         {
@@ -178,7 +178,7 @@ impl FilesError {
 
     /// Replaces the error's path, to report the entry's real name instead of its staging name.
     #[must_use]
-    pub(super) fn about(mut self, name: &str) -> Self {
+    pub(super) fn with_path(mut self, name: &str) -> Self {
         if let Some(path) = self.path_mut() {
             *path = shown(name);
         }
@@ -205,7 +205,7 @@ impl FilesError {
     }
 
     /// Returns whether a later attempt may succeed by resuming from the received data.
-    pub(super) fn may_pass(&self) -> bool {
+    pub(super) fn is_transient(&self) -> bool {
         matches!(self, Self::Interrupted | Self::InUse | Self::Busy { .. })
     }
 }
@@ -217,12 +217,12 @@ pub(super) trait At<T> {
 
 impl<T> At<T> for io::Result<T> {
     fn at(self, path: &str) -> Result<T, FilesError> {
-        self.map_err(|error| FilesError::of(path, &error))
+        self.map_err(|error| FilesError::from_io(path, &error))
     }
 }
 
 impl<T> At<T> for rustix::io::Result<T> {
     fn at(self, path: &str) -> Result<T, FilesError> {
-        self.map_err(|error| FilesError::of(path, &error.into()))
+        self.map_err(|error| FilesError::from_io(path, &error.into()))
     }
 }

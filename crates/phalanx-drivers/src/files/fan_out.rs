@@ -12,13 +12,13 @@ use phalanx_jobs::{TaskHandle, TransferError, WorkerHandle};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 
-use super::asking::meanwhile;
-use super::broadcast::{Broadcast, Taker};
+use super::broadcast::{Broadcast, Consumer};
 use super::class::{CHUNK_BYTES, Files, FilesCommand, Place, Progress, Receipt};
-use super::client::{Call, Ended, FilesClient, FilesClientError, LeaveOut, leave_out};
+use super::client::{AttemptError, Call, FilesClient, FilesClientError, SkipCallback, report_skipped};
+use super::commands::with_keepalive;
 use super::error::FilesError;
 use super::local;
-use super::sending::{self, Outgoing};
+use super::upload::{self, Outgoing};
 
 /// The maximum number of workers served by one pass over the source. Each needs a stream and a queue.
 /// Additional workers get another pass.
@@ -26,7 +26,7 @@ const WORKERS_MAX: usize = 256;
 
 /// How long a pass waits for workers to report their resume position. A worker that is down or has much to
 /// scan does not delay the others, and can still join before the pass reaches its position.
-const READY_MAX: Duration = Duration::from_secs(3);
+const READY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The default total time for which one worker may delay the others.
 const LAG_MAX: Duration = Duration::from_secs(2);
@@ -35,7 +35,7 @@ const LAG_MAX: Duration = Duration::from_secs(2);
 const TOO_SLOW: &str = "the worker could not keep up with the others";
 
 /// A callback that receives each worker's progress.
-type TellOf = Arc<dyn Fn(&NodeId, Progress) + Send + Sync>;
+type WorkerProgressCallback = Arc<dyn Fn(&NodeId, Progress) + Send + Sync>;
 
 /// An upload of one file or directory to many workers. The source is read and hashed once and sent to all
 /// workers concurrently, each from its own resume position.
@@ -48,10 +48,10 @@ type TellOf = Arc<dyn Fn(&NodeId, Progress) + Send + Sync>;
 #[derive(Clone)]
 pub struct FanOut {
     workers: BTreeMap<NodeId, WorkerHandle>,
-    patience: Option<Duration>,
+    retry_timeout: Option<Duration>,
     lag_max: Duration,
-    tell: Option<TellOf>,
-    leave_out: Option<LeaveOut>,
+    on_progress: Option<WorkerProgressCallback>,
+    on_skip: Option<SkipCallback>,
 }
 
 /// The result of uploading a file or directory to many workers.
@@ -82,13 +82,13 @@ impl FanOut {
     #[must_use]
     pub fn new(workers: impl IntoIterator<Item = WorkerHandle>) -> Self {
         let workers = workers.into_iter().map(|worker| (worker.id().clone(), worker)).collect();
-        Self { workers, patience: None, lag_max: LAG_MAX, tell: None, leave_out: None }
+        Self { workers, retry_timeout: None, lag_max: LAG_MAX, on_progress: None, on_skip: None }
     }
 
     /// Sets the retry timeout for each worker. See [`FilesClient::patience`].
     #[must_use]
     pub fn patience(mut self, patience: Duration) -> Self {
-        self.patience = Some(patience);
+        self.retry_timeout = Some(patience);
         self
     }
 
@@ -101,16 +101,16 @@ impl FanOut {
 
     /// Sets a callback that receives each worker's progress. The callback must not block.
     #[must_use]
-    pub fn progress(mut self, tell: impl Fn(&NodeId, Progress) + Send + Sync + 'static) -> Self {
-        self.tell = Some(Arc::new(tell));
+    pub fn progress(mut self, callback: impl Fn(&NodeId, Progress) + Send + Sync + 'static) -> Self {
+        self.on_progress = Some(Arc::new(callback));
         self
     }
 
     /// Skips entries that cannot be copied, like [`FilesClient::leave_out`]. Each is reported once, not per
     /// worker.
     #[must_use]
-    pub fn leave_out(mut self, tell: impl Fn(&FilesError) + Send + Sync + 'static) -> Self {
-        self.leave_out = Some(Arc::new(tell));
+    pub fn leave_out(mut self, callback: impl Fn(&FilesError) + Send + Sync + 'static) -> Self {
+        self.on_skip = Some(Arc::new(callback));
         self
     }
 
@@ -129,7 +129,7 @@ impl FanOut {
     ) -> Result<FannedOut, FilesClientError> {
         let from = from.as_ref().to_owned();
         let opened = local::run(move || local::source(&from)).await.map_err(FilesClientError::Local)?;
-        leave_out(opened.left_out(), self.leave_out.as_ref()).map_err(FilesClientError::Local)?;
+        report_skipped(opened.skipped(), self.on_skip.as_ref()).map_err(FilesClientError::Local)?;
         let outgoing = Outgoing::new(opened);
         let mut results = BTreeMap::new();
         let workers: Vec<&WorkerHandle> = self.workers.values().collect();
@@ -141,11 +141,11 @@ impl FanOut {
                 async move {
                     let result = match ended {
                         Ok(receipt) => Ok(receipt),
-                        Err(Ended::Finally(error)) => Err(error),
+                        Err(AttemptError::Fatal(error)) => Err(error),
                         Err(ended) => {
                             tracing::debug!(worker = %call.worker.id(), ?ended, "sending the rest to this worker separately");
                             // Retry a worker that disconnected midway, but not one that was never reachable.
-                            client.put_outgoing(call, outgoing, matches!(ended, Ended::Absent(_))).await
+                            client.put_outgoing(call, outgoing, matches!(ended, AttemptError::NotStarted(_))).await
                         }
                     };
                     (client.worker().clone(), result)
@@ -158,12 +158,12 @@ impl FanOut {
 
     fn client(&self, worker: &WorkerHandle) -> FilesClient {
         let mut client = FilesClient::new(worker.clone());
-        if let Some(patience) = self.patience {
-            client = client.patience(patience);
+        if let Some(retry_timeout) = self.retry_timeout {
+            client = client.patience(retry_timeout);
         }
-        if let Some(tell) = self.tell.clone() {
+        if let Some(on_progress) = self.on_progress.clone() {
             let id = worker.id().clone();
-            client = client.progress(move |progress| tell(&id, progress));
+            client = client.progress(move |progress| on_progress(&id, progress));
         }
         client
     }
@@ -175,7 +175,7 @@ impl FanOut {
         outgoing: &Outgoing,
         root: &str,
         path: &str,
-    ) -> Vec<Result<Receipt, Ended>> {
+    ) -> Vec<Result<Receipt, AttemptError>> {
         let calls: Vec<Call> = clients.iter().map(|client| client.call(root, path)).collect();
         let (ready, joining) = mpsc::channel(calls.len().max(1));
         let (over, is_over) = watch::channel(());
@@ -184,16 +184,16 @@ impl FanOut {
             async move {
                 let begun = tokio::select! {
                     biased;
-                    begun = sending::begin(call, outgoing, false) => begun,
+                    begun = upload::begin(call, outgoing, false) => begun,
                     // No value is ever sent. This resolves when the pass ends and drops the sender.
-                    _ = is_over.changed() => Err(late()),
+                    _ = is_over.changed() => Err(missed_pass()),
                 };
                 let (task, place) = begun?;
                 let (join, joined) = oneshot::channel();
                 // This fails if the pass has already ended.
                 let _ = ready.send((place, join)).await;
                 drop(ready);
-                take(&task, &place, joined, outgoing.bytes(), call).await
+                forward(&task, &place, joined, outgoing.bytes(), call).await
             }
         });
         let takes: Vec<_> = takes.collect();
@@ -207,16 +207,16 @@ impl FanOut {
     }
 }
 
-fn late() -> Ended {
-    Ended::Again("the worker was not ready in time, or its partial copy differs".to_owned())
+fn missed_pass() -> AttemptError {
+    AttemptError::Retry("the worker was not ready in time, or its partial copy differs".to_owned())
 }
 
 /// A worker's request to join a pass at its resume position.
-type Joining = (Place, oneshot::Sender<Taker>);
+type JoinRequest = (Place, oneshot::Sender<Consumer>);
 
 /// Collects the workers that are ready within the timeout, waiting longer if necessary for at least one.
-async fn ready(joining: &mut mpsc::Receiver<Joining>) -> Vec<Joining> {
-    let (mut ready, until) = (Vec::new(), Instant::now() + READY_MAX);
+async fn ready(joining: &mut mpsc::Receiver<JoinRequest>) -> Vec<JoinRequest> {
+    let (mut ready, until) = (Vec::new(), Instant::now() + READY_TIMEOUT);
     loop {
         let next =
             if ready.is_empty() { Ok(joining.recv().await) } else { timeout_at(until, joining.recv()).await };
@@ -229,7 +229,7 @@ async fn ready(joining: &mut mpsc::Receiver<Joining>) -> Vec<Joining> {
 
 /// Reads the source once and broadcasts it. A worker is included if it joins before the pass reaches its
 /// resume position. After a read error, no worker gets the end marker.
-async fn feed(mut broadcast: Broadcast, outgoing: &Outgoing, mut joining: mpsc::Receiver<Joining>) {
+async fn feed(mut broadcast: Broadcast, outgoing: &Outgoing, mut joining: mpsc::Receiver<JoinRequest>) {
     let (mut waiting, mut at) = (ready(&mut joining).await, 0);
     loop {
         waiting.extend(std::iter::from_fn(|| joining.try_recv().ok()));
@@ -237,7 +237,7 @@ async fn feed(mut broadcast: Broadcast, outgoing: &Outgoing, mut joining: mpsc::
         waiting.retain(|(place, _)| place.offset >= at);
         waiting.sort_by_key(|(place, _)| std::cmp::Reverse(place.offset));
         while let Some((place, join)) = waiting.pop_if(|(place, _)| place.offset == at) {
-            if outgoing.so_far(at).await.is_ok_and(|ours| ours == place.so_far) {
+            if outgoing.prefix_digest(at).await.is_ok_and(|ours| ours == place.so_far) {
                 let _ = join.send(broadcast.add());
             }
         }
@@ -246,8 +246,8 @@ async fn feed(mut broadcast: Broadcast, outgoing: &Outgoing, mut joining: mpsc::
             return;
         }
         // End the chunk at the next worker's resume position, so that it can join there.
-        let room = next.map_or(u64::MAX, |next| next - at).min(u64::from(CHUNK_BYTES));
-        let Ok(piece) = outgoing.piece(at, room as usize).await else { return };
+        let length = next.map_or(u64::MAX, |next| next - at).min(u64::from(CHUNK_BYTES));
+        let Ok(piece) = outgoing.piece(at, length as usize).await else { return };
         if piece.is_empty() {
             return broadcast.finish().await;
         }
@@ -257,22 +257,24 @@ async fn feed(mut broadcast: Broadcast, outgoing: &Outgoing, mut joining: mpsc::
 }
 
 /// Sends the chunks from a worker's broadcast queue to that worker.
-async fn take(
+async fn forward(
     task: &TaskHandle<Files>,
     place: &Place,
-    joined: oneshot::Receiver<Taker>,
+    joined: oneshot::Receiver<Consumer>,
     bytes_total: u64,
     call: &Call,
-) -> Result<Receipt, Ended> {
-    let Ok(taker) = meanwhile(task, FilesCommand::Arrived, joined).await? else { return Err(late()) };
-    call.tell(place.offset, bytes_total);
-    let Taker { pieces, cut } = taker;
+) -> Result<Receipt, AttemptError> {
+    let Ok(consumer) = with_keepalive(task, FilesCommand::Arrived, joined).await? else {
+        return Err(missed_pass());
+    };
+    call.report_progress(place.offset, bytes_total);
+    let Consumer { pieces, disconnected } = consumer;
     let content = stream::unfold((pieces, place.offset), |(mut pieces, at)| async move {
         match pieces.recv().await {
             Some(Some(piece)) => {
                 let next = at + piece.len() as u64;
                 if at < bytes_total {
-                    call.tell(next.min(bytes_total), bytes_total);
+                    call.report_progress(next.min(bytes_total), bytes_total);
                 }
                 Some((Ok(piece), (pieces, next)))
             }
@@ -280,15 +282,15 @@ async fn take(
             None => Some((Err(TOO_SLOW), (pieces, at))),
         }
     });
-    let (content, all) = sending::noticed(content);
+    let (content, all) = upload::with_end_flag(content);
     let sent = tokio::select! {
         biased;
         sent = task.send(content) => sent,
         // A stalled send does not poll its queue, so watch for the disconnection separately.
-        Err(_) = cut => Err(TransferError::Source(TOO_SLOW.to_owned())),
+        Err(_) = disconnected => Err(TransferError::Source(TOO_SLOW.to_owned())),
     };
     match sent {
-        Err(TransferError::Source(why)) => Err(Ended::Again(why)),
-        sent => sending::concluded(task, sent.map(drop), &all).await,
+        Err(TransferError::Source(why)) => Err(AttemptError::Retry(why)),
+        sent => upload::await_result(task, sent.map(drop), &all).await,
     }
 }

@@ -18,31 +18,34 @@ pub(super) async fn run<T: Send + 'static>(
 
 /// Opens the local source of an upload.
 pub(super) fn source(path: &Path) -> Result<Source, FilesError> {
-    let said = path.to_string_lossy();
-    open(path).map_err(|error| error.named(&said))
+    let display_path = path.to_string_lossy();
+    open(path).map_err(|error| error.with_default_path(&display_path))
 }
 
 fn open(path: &Path) -> Result<Source, FilesError> {
-    let said = path.to_string_lossy();
+    let display_path = path.to_string_lossy();
     // Links in the path to the source are followed. Links inside the source are not.
-    let path = path.canonicalize().at(&said)?;
+    let path = path.canonicalize().at(&display_path)?;
     match (path.parent(), path.file_name()) {
-        (Some(folder), Some(name)) => {
+        (Some(directory), Some(name)) => {
             let name = RelativePath::parse(&name.to_string_lossy())?;
-            Source::open(&Dir::open(folder).at(&said)?, &name, Limits::NONE)
+            Source::open(&Dir::open(directory).at(&display_path)?, &name, Limits::NONE)
         }
-        _ => Source::open(&Dir::open(&path).at(&said)?, &RelativePath::default(), Limits::NONE),
+        _ => Source::open(&Dir::open(&path).at(&display_path)?, &RelativePath::default(), Limits::NONE),
     }
 }
 
 /// Opens the parent directory of a download's destination and returns it with the destination's name.
-pub(super) fn place(path: &Path) -> Result<(Dir, RelativePath), FilesError> {
-    let said = path.to_string_lossy();
-    let why = || FilesError::Path { path: said.clone().into_owned(), why: "it has no file name".to_owned() };
+pub(super) fn destination(path: &Path) -> Result<(Dir, RelativePath), FilesError> {
+    let display_path = path.to_string_lossy();
+    let why = || FilesError::Path {
+        path: display_path.clone().into_owned(),
+        why: "it has no file name".to_owned(),
+    };
     let name = RelativePath::parse(path.file_name().and_then(|name| name.to_str()).ok_or_else(why)?)?;
-    let folder = match path.parent() {
-        Some(folder) if !folder.as_os_str().is_empty() => folder,
+    let directory = match path.parent() {
+        Some(directory) if !directory.as_os_str().is_empty() => directory,
         _ => Path::new("."),
     };
-    Ok((Dir::open(folder).at(&folder.to_string_lossy())?, name))
+    Ok((Dir::open(directory).at(&directory.to_string_lossy())?, name))
 }

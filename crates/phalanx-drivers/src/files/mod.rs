@@ -5,28 +5,28 @@
 //! worker's policy is reachable: paths are resolved one component at a time from a directory handle, and
 //! symbolic links are never followed.
 
-mod arrival;
-mod asking;
 mod broadcast;
 mod claims;
 mod class;
 mod client;
+mod commands;
 mod dir;
+mod download;
 mod error;
 mod fan_out;
-mod getting;
+mod get_handler;
+mod incoming;
 mod local;
 mod manifest;
 mod path;
 mod policy;
-mod putting;
-mod receiving;
-mod sending;
+mod put_handler;
 mod server;
 mod source;
 mod stage;
 #[cfg(test)]
 mod tests;
+mod upload;
 mod walk;
 
 pub use class::{

@@ -41,7 +41,7 @@ impl RelativePath {
         if names.len() > DEPTH_MAX {
             return Err(refuse("it is too deep"));
         }
-        match names.iter().find_map(|name| fault(name)) {
+        match names.iter().find_map(|name| component_error(name)) {
             Some(why) => Err(refuse(why)),
             None => Ok(Self(names)),
         }
@@ -54,8 +54,8 @@ impl RelativePath {
     /// Splits the path into its parent directories and its last component. Returns `None` for the root
     /// itself.
     pub(super) fn split(&self) -> Option<(&[String], &str)> {
-        let (last, folders) = self.0.split_last()?;
-        Some((folders, last))
+        let (last, parents) = self.0.split_last()?;
+        Some((parents, last))
     }
 }
 
@@ -66,7 +66,7 @@ impl fmt::Display for RelativePath {
 }
 
 /// Returns the reason why a path component is invalid, if it is.
-fn fault(name: &str) -> Option<&'static str> {
+fn component_error(name: &str) -> Option<&'static str> {
     match name {
         "" => Some("it contains an empty component"),
         "." | ".." => Some("it contains `.` or `..`: use a direct path from the root"),
@@ -79,7 +79,7 @@ fn fault(name: &str) -> Option<&'static str> {
 
 /// Returns whether `name` is a valid path component.
 pub(super) fn is_name(name: &str) -> bool {
-    !name.contains('/') && fault(name).is_none()
+    !name.contains('/') && component_error(name).is_none()
 }
 
 /// Returns whether the target of a symbolic link, located `depth` directories below the top of the copy,
@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_leads_out_is_refused() {
+    fn escaping_path_is_rejected() {
         let (long, deep, name) = ("n/".repeat(2_100), "a/".repeat(70), "n".repeat(256));
         for text in [
             "/",
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn links_stay_below_the_top_or_are_refused() {
+    fn escaping_link_target_is_rejected() {
         for (target, depth) in
             [("page", 0), ("a/b", 0), ("./a", 0), ("../page", 1), ("../../a/b", 2), ("..", 1), ("a/", 0)]
         {
@@ -165,7 +165,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn each_name_is_one_step_down(text in "[a./\0\\\\]{0,12}") {
+        fn each_component_descends_one_level(text in "[a./\0\\\\]{0,12}") {
             if let Ok(path) = RelativePath::parse(&text) {
                 prop_assert_eq!(path.to_string(), text);
                 for name in path.names() {

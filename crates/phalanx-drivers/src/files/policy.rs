@@ -27,7 +27,7 @@ impl Access {
         self == wanted || self == Self::ReadWrite
     }
 
-    fn word(self) -> &'static str {
+    fn as_str(self) -> &'static str {
         match self {
             Self::Read => "read",
             Self::Write => "write",
@@ -95,14 +95,14 @@ impl FilesPolicy {
     }
 
     /// Opens the roots.
-    pub(super) fn open(&self) -> Result<Opened, FilesPolicyError> {
+    pub(super) fn open(&self) -> Result<OpenedPolicy, FilesPolicyError> {
         let mut roots = BTreeMap::new();
         for (name, (path, access)) in &self.roots {
             let opened = Dir::open(path);
             let dir = opened.map_err(|error| FilesPolicyError::new(name, path, &error))?;
             roots.insert(name.clone(), (dir, *access));
         }
-        Ok(Opened { roots, limits: self.limits, transfers_max: self.transfers_max })
+        Ok(OpenedPolicy { roots, limits: self.limits, transfers_max: self.transfers_max })
     }
 }
 
@@ -126,20 +126,20 @@ impl FilesPolicyError {
 
 /// A files policy whose roots have been opened.
 #[derive(Debug)]
-pub(super) struct Opened {
+pub(super) struct OpenedPolicy {
     roots: BTreeMap<String, (Dir, Access)>,
     pub(super) limits: Limits,
     pub(super) transfers_max: usize,
 }
 
-impl Opened {
+impl OpenedPolicy {
     /// Returns a new handle to the root `name` if the policy allows the `wanted` access.
     pub(super) fn root(&self, name: &str, wanted: Access) -> Result<Dir, FilesError> {
         let root = shown(name);
         let Some((dir, access)) = self.roots.get(name) else { return Err(FilesError::NoSuchRoot { root }) };
         if !access.allows(wanted) {
-            return Err(FilesError::NotAllowed { root, access: wanted.word().to_owned() });
+            return Err(FilesError::NotAllowed { root, access: wanted.as_str().to_owned() });
         }
-        dir.again()
+        dir.try_clone()
     }
 }

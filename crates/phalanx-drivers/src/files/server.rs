@@ -10,19 +10,19 @@ use tokio::time::timeout;
 use super::claims::Claims;
 use super::class::{Files, FilesCommand, FilesTask, PROGRESS_BYTES, Progress, Receipt};
 use super::error::FilesError;
-use super::policy::{FilesPolicy, FilesPolicyError, Opened};
-use super::{getting, putting};
+use super::policy::{FilesPolicy, FilesPolicyError, OpenedPolicy};
+use super::{get_handler, put_handler};
 use crate::explain::explained;
 
 /// How long a task waits for the caller's next message. Longer than a worker needs to fail over to another
 /// owner, since the caller retries after a lost link.
-const IDLE_MAX: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The worker-side handler for file copies, which allows only what its policy permits. Register it with
 /// `.job::<Files>(FileServer::open(…)?)`.
 #[derive(Debug)]
 pub struct FileServer {
-    pub(super) policy: Opened,
+    pub(super) policy: OpenedPolicy,
     pub(super) claims: Claims,
     running: Arc<Semaphore>,
 }
@@ -52,11 +52,11 @@ impl JobHandler<Files> for FileServer {
         let path = path.clone();
         cx.note_program([verb, &format!("{root}:{path}")]).await;
         let ended = match task {
-            FilesTask::Put { root, path, what } => putting::put(self, &cx, &root, &path, what).await,
+            FilesTask::Put { root, path, what } => put_handler::put(self, &cx, &root, &path, what).await,
             // Boxed because the future contains a stream's buffers.
-            FilesTask::Get { root, path } => Box::pin(getting::get(self, &cx, &root, &path)).await,
+            FilesTask::Get { root, path } => Box::pin(get_handler::get(self, &cx, &root, &path)).await,
         };
-        let ended = ended.map_err(|error| error.named(&path));
+        let ended = ended.map_err(|error| error.with_default_path(&path));
         explained(&cx, ended, |error| Some(error.to_string())).await
     }
 }
@@ -70,7 +70,7 @@ pub(super) async fn next_command(
     cx: &TaskContext<Files>,
 ) -> Result<(FilesCommand, CommandReply<Files>), FilesError> {
     loop {
-        match timeout(IDLE_MAX, cx.recv()).await {
+        match timeout(IDLE_TIMEOUT, cx.recv()).await {
             Ok(Some(Signal::Command(command, reply))) => return Ok((command, reply)),
             Ok(Some(Signal::Status(_))) => {}
             Ok(Some(Signal::Stop { .. }) | None) | Err(_) => return Err(FilesError::Interrupted),
@@ -83,23 +83,23 @@ pub(super) async fn next_command(
 /// # Errors
 ///
 /// Same as [`next_command`].
-pub(super) async fn waiting_for<T>(
+pub(super) async fn rejecting_commands<T>(
     cx: &TaskContext<Files>,
-    what: impl Future<Output = T>,
+    future: impl Future<Output = T>,
 ) -> Result<T, FilesError> {
-    let mut what = std::pin::pin!(what);
+    let mut future = std::pin::pin!(future);
     loop {
         tokio::select! {
             biased;
             command = next_command(cx) => command?.1.send(Err(FilesError::OutOfTurn)).await,
-            done = &mut what => return Ok(done),
+            done = &mut future => return Ok(done),
         }
     }
 }
 
 /// Runs blocking work on `value` and returns the value with the result. The value and its resources live
 /// until the work ends, even if this future is dropped.
-pub(super) async fn with<T: Send + 'static, R: Send + 'static>(
+pub(super) async fn blocking_with<T: Send + 'static, R: Send + 'static>(
     cx: &TaskContext<Files>,
     mut value: T,
     work: impl FnOnce(&mut T) -> R + Send + 'static,
@@ -116,20 +116,20 @@ pub(super) fn panicked() -> FilesError {
 }
 
 /// Emits rate-limited progress events for a copy.
-pub(super) struct Telling<'a> {
+pub(super) struct ProgressReporter<'a> {
     cx: &'a TaskContext<Files>,
-    told: Option<u64>,
+    last_reported: Option<u64>,
 }
 
-impl<'a> Telling<'a> {
+impl<'a> ProgressReporter<'a> {
     pub(super) fn new(cx: &'a TaskContext<Files>) -> Self {
-        Self { cx, told: None }
+        Self { cx, last_reported: None }
     }
 
-    pub(super) async fn tell(&mut self, progress: Progress) {
-        let is_due = |told| progress.bytes >= told + PROGRESS_BYTES || progress.bytes == progress.bytes_total;
-        if self.told != Some(progress.bytes) && self.told.is_none_or(is_due) {
-            self.told = Some(progress.bytes);
+    pub(super) async fn report(&mut self, progress: Progress) {
+        let is_due = |last| progress.bytes >= last + PROGRESS_BYTES || progress.bytes == progress.bytes_total;
+        if self.last_reported != Some(progress.bytes) && self.last_reported.is_none_or(is_due) {
+            self.last_reported = Some(progress.bytes);
             // This fails only while the worker is shutting down.
             let _ = self.cx.emit(progress).await;
         }

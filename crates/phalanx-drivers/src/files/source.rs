@@ -5,11 +5,11 @@ use std::os::unix::fs::FileExt;
 
 use bytes::{Bytes, BytesMut};
 
-use super::dir::{Dir, Found};
+use super::dir::{Dir, FileKind};
 use super::error::{At, FilesError};
-use super::manifest::{Cursor, Digest, Entry, EntryKind, Limits, Manifest, so_far};
+use super::manifest::{Cursor, Digest, Entry, EntryKind, Limits, Manifest, prefix_digest};
 use super::path::{RelativePath, shown};
-use super::walk::{Mark, Origin, Walk};
+use super::walk::{FileSnapshot, Origin, Walk};
 
 /// The read size used when content is only hashed.
 const HASH_BYTES: u64 = 1 << 20;
@@ -19,7 +19,7 @@ const HASH_BYTES: u64 = 1 << 20;
 enum Top {
     /// A file, given by its parent directory and its name.
     File(Dir, String),
-    Folder(Dir),
+    Directory(Dir),
 }
 
 /// A file or directory that is being read for a copy. Files may grow during the copy and are read up to their
@@ -30,7 +30,7 @@ pub(super) struct Source {
     manifest: Manifest,
     origins: Vec<Origin>,
     /// The entries that are skipped because they cannot be copied or point outside the source.
-    left_out: Vec<Entry>,
+    skipped: Vec<Entry>,
     /// The path by which the source was requested.
     name: String,
     /// The most recently read file and its entry index.
@@ -41,7 +41,7 @@ pub(super) struct Source {
     /// The indexes of files that have grown and must be hashed again. `rehash` holds the progress on the last
     /// of them.
     grown: Vec<usize>,
-    again: Box<Prefix>,
+    rehash: Box<Prefix>,
 }
 
 /// The hash of a prefix of one file, computed independently of the cursor.
@@ -52,10 +52,10 @@ pub(super) struct Prefix {
 }
 
 /// The result of one step of hashing.
-pub(super) enum Hashed {
-    Whole(Digest),
+pub(super) enum HashStep {
+    Done(Digest),
     /// More steps are needed, continuing from this state.
-    Part(Box<Prefix>),
+    Partial(Box<Prefix>),
 }
 
 impl Source {
@@ -63,44 +63,44 @@ impl Source {
     pub(super) fn open(root: &Dir, path: &RelativePath, limits: Limits) -> Result<Self, FilesError> {
         let mut walk = Walk::new(limits.entries_max);
         let top = match path.split() {
-            None => Top::Folder(root.again()?),
-            Some((folders, name)) => {
-                let parent = root.walk(folders)?;
+            None => Top::Directory(root.try_clone()?),
+            Some((parents, name)) => {
+                let parent = root.walk(parents)?;
                 match parent.find(name)? {
-                    Found::Folder => Top::Folder(parent.folder(name)?),
+                    FileKind::Directory => Top::Directory(parent.open_dir(name)?),
                     _ => Top::File(parent, name.to_owned()),
                 }
             }
         };
         match &top {
             Top::File(parent, name) => walk.add_file("", &parent.file(name)?)?,
-            Top::Folder(folder) => walk.add_folder("", folder, 0)?,
+            Top::Directory(directory) => walk.add_directory("", directory, 0)?,
         }
         let manifest = Manifest::new(walk.entries, limits)?;
         Ok(Self {
             top,
             manifest,
             origins: walk.origins,
-            left_out: walk.left_out,
+            skipped: walk.skipped,
             name: path.to_string(),
             open: None,
             cursor: Cursor::default(),
             bytes_read: 0,
             grown: Vec::new(),
-            again: Box::default(),
+            rehash: Box::default(),
         })
     }
 
     /// Returns an error for each skipped entry.
-    pub(super) fn left_out(&self) -> impl Iterator<Item = FilesError> + '_ {
-        self.left_out.iter().filter_map(Entry::left_out)
+    pub(super) fn skipped(&self) -> impl Iterator<Item = FilesError> + '_ {
+        self.skipped.iter().filter_map(Entry::skip_error)
     }
 
     /// Adds the skipped entries to the manifest, so that the downloading side can report them.
-    pub(super) fn with_left_out(mut self) -> Result<Self, FilesError> {
-        if !self.left_out.is_empty() {
-            self.origins.extend(self.left_out.iter().map(|_| Origin::Nothing));
-            let entries = self.manifest.entries().iter().chain(&self.left_out).cloned().collect();
+    pub(super) fn with_skipped(mut self) -> Result<Self, FilesError> {
+        if !self.skipped.is_empty() {
+            self.origins.extend(self.skipped.iter().map(|_| Origin::Empty));
+            let entries = self.manifest.entries().iter().chain(&self.skipped).cloned().collect();
             self.manifest = Manifest::new(entries, Limits::NONE)?;
         }
         Ok(self)
@@ -130,16 +130,16 @@ impl Source {
         while done < wanted {
             let at = offset + done as u64;
             let Some((index, within)) = self.manifest.locate(at) else { break };
-            let room = self.manifest.entries()[index].bytes() - within;
-            let take = (wanted - done).min(usize::try_from(room).unwrap_or(usize::MAX));
+            let remaining = self.manifest.entries()[index].bytes() - within;
+            let take = (wanted - done).min(usize::try_from(remaining).unwrap_or(usize::MAX));
             let piece = &mut read[done..done + take];
             self.read_file(index, within, piece)?;
-            self.settle();
+            self.skip_completed();
             // The read may start before the cursor, because a restarted worker can resume at any offset.
             let hashed = self.cursor.within();
             if self.cursor.index() == index && (within..within + take as u64).contains(&hashed) {
                 self.cursor.feed(&piece[(hashed - within) as usize..]);
-                self.settle();
+                self.skip_completed();
             }
             done += take;
         }
@@ -148,7 +148,7 @@ impl Source {
 
     /// Hashes the content stream up to offset `through`, reading at most `budget` bytes.
     pub(super) fn hash_through(&mut self, through: u64, budget: u64) -> Result<(), FilesError> {
-        self.settle();
+        self.skip_completed();
         let from = self.cursor.offset(&self.manifest);
         let through = through.min(self.manifest.bytes()).min(from.saturating_add(budget));
         loop {
@@ -167,7 +167,7 @@ impl Source {
         if at < bytes {
             return self.read(at, bytes_max);
         }
-        self.settle();
+        self.skip_completed();
         let hashes = self.cursor.digests().as_flattened();
         let from = usize::try_from(at - bytes).unwrap_or(usize::MAX).min(hashes.len());
         Ok(Bytes::copy_from_slice(&hashes[from..hashes.len().min(from.saturating_add(bytes_max))]))
@@ -175,51 +175,51 @@ impl Source {
 
     /// Like [`piece`](Self::piece), but verifies grown files before returning any hashes. Returns `None`
     /// while that verification, which reads at most `budget` bytes per call, is incomplete.
-    pub(super) fn sure_piece(
+    pub(super) fn verified_piece(
         &mut self,
         at: u64,
         bytes_max: usize,
         budget: u64,
     ) -> Result<Option<Bytes>, FilesError> {
-        let is_sure = at < self.manifest.bytes() || self.confirm(budget)?;
-        is_sure.then(|| self.piece(at, bytes_max)).transpose()
+        let is_verified = at < self.manifest.bytes() || self.confirm(budget)?;
+        is_verified.then(|| self.piece(at, bytes_max)).transpose()
     }
 
     /// Returns the combined hash of the content before `offset`.
     #[cfg(test)]
-    pub(super) fn so_far(&mut self, offset: u64) -> Result<Digest, FilesError> {
+    pub(super) fn prefix_digest(&mut self, offset: u64) -> Result<Digest, FilesError> {
         let mut prefix = Box::<Prefix>::default();
         loop {
-            match self.so_far_on(offset, prefix, HASH_BYTES)? {
-                Hashed::Whole(digest) => return Ok(digest),
-                Hashed::Part(on) => prefix = on,
+            match self.prefix_digest_step(offset, prefix, HASH_BYTES)? {
+                HashStep::Done(digest) => return Ok(digest),
+                HashStep::Partial(next) => prefix = next,
             }
         }
     }
 
     /// Performs one step of computing the combined hash of the content before `offset`, reading at most
     /// `budget` bytes.
-    pub(super) fn so_far_on(
+    pub(super) fn prefix_digest_step(
         &mut self,
         offset: u64,
         mut prefix: Box<Prefix>,
         budget: u64,
-    ) -> Result<Hashed, FilesError> {
+    ) -> Result<HashStep, FilesError> {
         self.hash_through(offset, budget)?;
         let hashed = self.cursor.offset(&self.manifest);
         if hashed == offset {
-            return Ok(Hashed::Whole(self.cursor.so_far(&self.manifest)));
+            return Ok(HashStep::Done(self.cursor.prefix_digest(&self.manifest)));
         }
         if hashed < offset.min(self.manifest.bytes()) {
-            return Ok(Hashed::Part(prefix));
+            return Ok(HashStep::Partial(prefix));
         }
         let Some((index, within)) = self.manifest.locate(offset) else { return Err(FilesError::OutOfTurn) };
         self.hash_file(index, within.min(prefix.bytes.saturating_add(budget)), &mut prefix)?;
         if prefix.bytes < within {
-            return Ok(Hashed::Part(prefix));
+            return Ok(HashStep::Partial(prefix));
         }
         let prefix = (within > 0).then(|| *prefix.hasher.finalize().as_bytes());
-        Ok(Hashed::Whole(so_far(&self.manifest, &self.cursor.digests()[..index], prefix)))
+        Ok(HashStep::Done(prefix_digest(&self.manifest, &self.cursor.digests()[..index], prefix)))
     }
 
     /// Extends `prefix` by hashing the file at `index` up to offset `through`.
@@ -238,20 +238,20 @@ impl Source {
     /// `budget` bytes and returns whether the verification is complete.
     pub(super) fn confirm(&mut self, budget: u64) -> Result<bool, FilesError> {
         let mut left = budget;
-        self.settle();
+        self.skip_completed();
         while let Some(index) = self.grown.last().copied() {
             let bytes = self.manifest.entries()[index].bytes();
-            let mut again = std::mem::take(&mut self.again);
-            let through = bytes.min(again.bytes.saturating_add(left));
-            left -= through - again.bytes;
-            self.hash_file(index, through, &mut again)?;
-            if again.bytes < bytes {
-                self.again = again;
+            let mut rehash = std::mem::take(&mut self.rehash);
+            let through = bytes.min(rehash.bytes.saturating_add(left));
+            left -= through - rehash.bytes;
+            self.hash_file(index, through, &mut rehash)?;
+            if rehash.bytes < bytes {
+                self.rehash = rehash;
                 return Ok(false);
             }
-            if self.cursor.digests().get(index) != Some(again.hasher.finalize().as_bytes()) {
+            if self.cursor.digests().get(index) != Some(rehash.hasher.finalize().as_bytes()) {
                 let path = shown(&self.manifest.entries()[index].path);
-                return Err(FilesError::Changed { path }.named(&self.name));
+                return Err(FilesError::Changed { path }.with_default_path(&self.name));
             }
             self.grown.retain(|grown| *grown != index);
         }
@@ -259,7 +259,7 @@ impl Source {
     }
 
     fn read_file(&mut self, index: usize, within: u64, piece: &mut [u8]) -> Result<(), FilesError> {
-        self.read_entry(index, within, piece).map_err(|error| error.named(&self.name))
+        self.read_entry(index, within, piece).map_err(|error| error.with_default_path(&self.name))
     }
 
     fn read_entry(&mut self, index: usize, within: u64, piece: &mut [u8]) -> Result<(), FilesError> {
@@ -294,17 +294,17 @@ impl Source {
     fn open_file(&self, index: usize) -> Result<File, FilesError> {
         match &self.top {
             Top::File(parent, name) => parent.file(name),
-            Top::Folder(folder) => {
+            Top::Directory(directory) => {
                 let path = RelativePath::parse(&self.manifest.entries()[index].path)?;
-                let (folders, name) = path.split().ok_or(FilesError::OutOfTurn)?;
-                folder.walk(folders)?.file(name)
+                let (parents, name) = path.split().ok_or(FilesError::OutOfTurn)?;
+                directory.walk(parents)?.file(name)
             }
         }
     }
 
     fn check(&mut self, index: usize, file: &File) -> Result<(), FilesError> {
         let path = shown(&self.manifest.entries()[index].path);
-        let now = Mark::of(file, &path)?;
+        let now = FileSnapshot::of(file, &path)?;
         match &self.origins[index] {
             Origin::File(then) if *then == now => Ok(()),
             Origin::File(then) if then.has_grown_to(&now) => {
@@ -318,8 +318,8 @@ impl Source {
     }
 
     /// Advances the cursor to the next entry that has unhashed bytes.
-    fn settle(&mut self) {
-        while let Some(entry) = self.cursor.present(&self.manifest) {
+    fn skip_completed(&mut self) {
+        while let Some(entry) = self.cursor.current(&self.manifest) {
             if self.cursor.within() < entry.bytes() {
                 break;
             }

@@ -94,7 +94,7 @@ impl FunctionsClient {
         match self.worker.request::<FunctionCalls>(FunctionRequest::Call(call)).await {
             Ok(FunctionReply::Returned(bytes)) => decode(&bytes).ok_or(FunctionError::Result),
             Ok(FunctionReply::Functions(_)) => Err(FunctionError::Unknown(Reason::Malformed)),
-            Err(error) => Err(of_call(error, ours)),
+            Err(error) => Err(from_call_error(error, ours)),
         }
     }
 
@@ -118,7 +118,7 @@ impl FunctionsClient {
         let (call, signature) = prepare::<A, R, E>(name, argument)?;
         match self.worker.start::<FunctionCalls>(call).await {
             Ok(task) => Ok(FunctionTask { task, signature, types: PhantomData }),
-            Err(error) => Err(of_call(error, signature)),
+            Err(error) => Err(from_call_error(error, signature)),
         }
     }
 
@@ -167,9 +167,9 @@ impl<R: Payload, E: Payload> FunctionTask<R, E> {
     pub async fn output(&self) -> Result<R, FunctionError<E>> {
         match self.task.output().await {
             Ok(bytes) => decode(&bytes).ok_or(FunctionError::Result),
-            Err(TaskError::Failed(refused)) => Err(of_refused(refused, self.signature.clone())),
+            Err(TaskError::Failed(refused)) => Err(from_refused(refused, self.signature.clone())),
             Err(TaskError::Stopped | TaskError::Killed) => Err(FunctionError::Stopped),
-            Err(TaskError::Aborted(reason)) => Err(of_aborted(reason)),
+            Err(TaskError::Aborted(reason)) => Err(from_abort_reason(reason)),
             Err(TaskError::Lost) => Err(FunctionError::Aborted(Reason::OtherGeneration)),
             Err(TaskError::Unknown(reason)) => Err(FunctionError::Unknown(reason)),
         }
@@ -205,23 +205,23 @@ fn decode<T: Payload>(bytes: &Bytes) -> Option<T> {
     }
 }
 
-fn of_call<E: Payload>(error: CallError<Refused>, ours: Signature) -> FunctionError<E> {
+fn from_call_error<E: Payload>(error: CallError<Refused>, ours: Signature) -> FunctionError<E> {
     match error {
-        CallError::Failed(refused) => of_refused(refused, ours),
-        CallError::Aborted(reason) => of_aborted(reason),
+        CallError::Failed(refused) => from_refused(refused, ours),
+        CallError::Aborted(reason) => from_abort_reason(reason),
         CallError::NotExecuted(reason) => FunctionError::NotExecuted(reason),
         CallError::Unknown(reason) => FunctionError::Unknown(reason),
     }
 }
 
-fn of_aborted<E>(reason: Reason) -> FunctionError<E> {
+fn from_abort_reason<E>(reason: Reason) -> FunctionError<E> {
     match reason {
         Reason::Panicked(text) => FunctionError::Panicked(text),
         reason => FunctionError::Aborted(reason),
     }
 }
 
-fn of_refused<E: Payload>(refused: Refused, ours: Signature) -> FunctionError<E> {
+fn from_refused<E: Payload>(refused: Refused, ours: Signature) -> FunctionError<E> {
     match refused {
         Refused::NoSuchFunction => FunctionError::NoSuchFunction,
         Refused::OtherSignature { theirs } => {

@@ -39,11 +39,11 @@ pub enum RegisterFunctionError {
     TooMany(String),
 }
 
-type Running = Pin<Box<dyn Future<Output = Result<Bytes, Refused>> + Send>>;
+type CallFuture = Pin<Box<dyn Future<Output = Result<Bytes, Refused>> + Send>>;
 
 struct Registered {
     signature: Signature,
-    run: Box<dyn Fn(Bytes) -> Running + Send + Sync>,
+    run: Box<dyn Fn(Bytes) -> CallFuture + Send + Sync>,
 }
 
 /// A worker's registry of named functions. Install it with
@@ -91,7 +91,7 @@ impl Functions {
         if self.functions.len() >= FUNCTIONS_MAX {
             return Err(RegisterFunctionError::TooMany(name.to_owned()));
         }
-        let run = move |argument: Bytes| -> Running {
+        let run = move |argument: Bytes| -> CallFuture {
             let argument = match postcard::take_from_bytes::<A>(&argument) {
                 Ok((argument, [])) => argument,
                 // Trailing bytes also indicate a different type.
@@ -149,12 +149,12 @@ impl JobHandler<FunctionCalls> for Functions {
     async fn task(&self, cx: TaskContext<FunctionCalls>, call: FunctionCall) -> Result<Bytes, Refused> {
         cx.note_program([call.name.as_str()]).await;
         let returned = self.run(call).await;
-        explained(&cx, returned, |refused| Some(words(refused))).await
+        explained(&cx, returned, |refused| Some(end_reason(refused))).await
     }
 }
 
 /// Returns the reason shown to operators for a call that has no result.
-fn words(refused: &Refused) -> String {
+fn end_reason(refused: &Refused) -> String {
     match refused {
         Refused::NoSuchFunction => "the worker has no function with that name".to_owned(),
         Refused::OtherSignature { .. } => {
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_function_is_run_with_its_types_only() {
+    fn function_runs_only_with_matching_signature() {
         assert_eq!(call::<_, u64, String>("double", &21_u64), Ok(vec![42].into()));
         let error = postcard::to_stdvec("too large").unwrap();
         assert_eq!(call::<_, u64, String>("double", &u64::MAX), Err(Refused::Failed(error.into())));
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn an_argument_of_the_right_name_and_another_shape_is_refused() {
+    fn malformed_argument_is_rejected() {
         let signature = Signature::of::<u64, u64, String>();
         for bytes in [&[][..], &[0xff], &[1, 2]] {
             let argument = Bytes::copy_from_slice(bytes);
@@ -223,9 +223,12 @@ mod tests {
     }
 
     #[test]
-    fn a_result_that_fits_no_message_is_said() {
-        let said = call::<_, Vec<u8>, ()>("fill", &2_000_000_u32);
-        assert!(matches!(said, Err(Refused::ResultTooLarge { bytes, .. }) if bytes > 2_000_000), "{said:?}");
+    fn oversized_result_is_reported() {
+        let result = call::<_, Vec<u8>, ()>("fill", &2_000_000_u32);
+        assert!(
+            matches!(result, Err(Refused::ResultTooLarge { bytes, .. }) if bytes > 2_000_000),
+            "{result:?}"
+        );
         assert!(call::<_, Vec<u8>, ()>("fill", &1_000_000_u32).is_ok());
     }
 

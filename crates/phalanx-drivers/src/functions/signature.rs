@@ -43,24 +43,24 @@ fn short_name<T: ?Sized>() -> String {
 
 fn shorten(full: &str) -> String {
     let mut short = String::new();
-    let mut word = String::new();
-    let end = |word: &mut String, short: &mut String| {
-        short.push_str(if word == "str" { "String" } else { word });
-        word.clear();
+    let mut identifier = String::new();
+    let end = |identifier: &mut String, short: &mut String| {
+        short.push_str(if identifier == "str" { "String" } else { identifier });
+        identifier.clear();
     };
     for character in full.chars() {
         match character {
             '&' => {}
             // Discard the path segment before `::`.
-            ':' => word.clear(),
-            _ if character.is_alphanumeric() || character == '_' => word.push(character),
+            ':' => identifier.clear(),
+            _ if character.is_alphanumeric() || character == '_' => identifier.push(character),
             _ => {
-                end(&mut word, &mut short);
+                end(&mut identifier, &mut short);
                 short.push(character);
             }
         }
     }
-    end(&mut word, &mut short);
+    end(&mut identifier, &mut short);
     let mut length = short.len().min(TYPE_NAME_BYTES_MAX);
     while !short.is_char_boundary(length) {
         length -= 1;
@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_as_people_write_them() {
+    fn type_names_are_shortened() {
         for (full, short) in [
             ("u64", "u64"),
             ("()", "()"),
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn a_borrowed_argument_fits_an_owned_one() {
+    fn borrowed_argument_matches_owned_type() {
         assert_eq!(Signature::of::<str, u64, String>(), Signature::of::<String, u64, String>());
         assert_ne!(Signature::of::<u32, u64, String>(), Signature::of::<u64, u64, String>());
         assert_eq!(Signature::of::<&str, u64, ()>().to_string(), "(String) -> Result<u64, ()>");

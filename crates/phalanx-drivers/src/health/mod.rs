@@ -4,23 +4,23 @@
 //! (`TaskContext::note_health`), where job supervisors query it. After too many consecutive failures, the
 //! program is stopped and its task fails.
 
-mod course;
+mod encoding;
 mod listeners;
-mod reach;
-mod text;
+mod probe;
+mod tracker;
 
 use std::fmt;
 use std::time::Duration;
 
-pub(crate) use course::Course;
-pub(crate) use reach::{late, reach};
-pub(crate) use text::{NAME, read};
+pub(crate) use encoding::{HEALTH_VARIABLE, decode};
+pub(crate) use probe::{run_probe, timeout_message};
+pub(crate) use tracker::HealthTracker;
 
 /// The maximum interval, timeout and start period of a check.
 const TIME_MAX: Duration = Duration::from_secs(24 * 3_600);
 
 /// The minimum interval between checks. More frequent checks would keep the machine busy.
-const EVERY_MIN: Duration = Duration::from_millis(100);
+const INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// The maximum number of characters of a command to display.
 const SHOWN_MAX: usize = 60;
@@ -115,10 +115,10 @@ impl HealthCheck {
     /// Returns the first [`HealthError`] found.
     pub fn check(&self) -> Result<(), HealthError> {
         match &self.probe {
-            Probe::Command(words) if words.first().is_none_or(String::is_empty) => {
+            Probe::Command(argv) if argv.first().is_none_or(String::is_empty) => {
                 return Err(HealthError::NoProgram);
             }
-            Probe::Command(words) if words.iter().any(|word| word.contains('\0')) => {
+            Probe::Command(argv) if argv.iter().any(|argument| argument.contains('\0')) => {
                 return Err(HealthError::Nul);
             }
             Probe::Port(0) | Probe::Http { port: 0, .. } => return Err(HealthError::Port),
@@ -126,7 +126,7 @@ impl HealthCheck {
             _ => {}
         }
         let is_time = |time: Duration| time <= TIME_MAX;
-        if self.every < EVERY_MIN || self.timeout.is_zero() {
+        if self.every < INTERVAL_MIN || self.timeout.is_zero() {
             return Err(HealthError::Times);
         }
         if ![self.every, self.timeout, self.start_period].into_iter().all(is_time) {
@@ -143,10 +143,10 @@ fn is_path(path: &str) -> bool {
 impl fmt::Display for Probe {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Command(words) => {
-                let words = words.join(" ");
-                let shown: String = words.chars().take(SHOWN_MAX).collect();
-                write!(f, "{shown}{}", if shown.len() < words.len() { "…" } else { "" })
+            Self::Command(argv) => {
+                let argv = argv.join(" ");
+                let shown: String = argv.chars().take(SHOWN_MAX).collect();
+                write!(f, "{shown}{}", if shown.len() < argv.len() { "…" } else { "" })
             }
             Self::Port(port) => write!(f, "port {port}"),
             Self::Http { port, path } => write!(f, "http {port}{path}"),
@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_cannot_be_is_refused_with_the_reason() {
+    fn invalid_check_is_rejected() {
         let http = |path: &str| Probe::Http { port: 80, path: path.to_owned() };
         for (probe, error) in [
             (Probe::Command(vec![]), HealthError::NoProgram),
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_command_is_shown_by_its_begin() {
+    fn long_command_is_truncated_for_display() {
         let shown = Probe::Command(vec!["sh".into(), "-c".into(), "ä".repeat(99)]).to_string();
         assert!(shown.starts_with("sh -c ää") && shown.ends_with("ä…"), "{shown}");
         assert_eq!(Probe::Port(80).to_string(), "port 80");

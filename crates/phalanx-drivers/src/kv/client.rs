@@ -79,7 +79,7 @@ impl KvClient {
     /// Same as [`put_if`](Self::put_if).
     pub async fn delete(&self, key: &str, condition: Condition) -> Result<bool, KvCallError> {
         match self.worker.request::<Kv>(KvRequest::Delete { key: key.to_owned(), condition }).await? {
-            KvReply::Deleted(was_there) => Ok(was_there),
+            KvReply::Deleted(existed) => Ok(existed),
             _ => Err(UNEXPECTED),
         }
     }

@@ -6,8 +6,8 @@
 
 mod class;
 mod client;
+mod directory;
 mod error;
-mod folder;
 mod limits;
 mod store;
 mod table;

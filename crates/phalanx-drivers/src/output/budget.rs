@@ -8,25 +8,25 @@ pub(crate) const TICKS_PER_SECOND: u64 = 10;
 #[derive(Debug)]
 pub(crate) struct Budget {
     bytes_max: u64,
-    room: u64,
+    available: u64,
     skipped: Option<(u64, u64)>,
 }
 
 impl Budget {
     /// Creates a budget with this rate in bytes per second, which is also the maximum burst.
     pub(crate) fn new(bytes_per_second_max: u64) -> Self {
-        Self { bytes_max: bytes_per_second_max, room: bytes_per_second_max, skipped: None }
+        Self { bytes_max: bytes_per_second_max, available: bytes_per_second_max, skipped: None }
     }
 
     /// Returns whether the budget is full, so that no refill is needed.
     pub(crate) fn is_full(&self) -> bool {
-        self.room == self.bytes_max
+        self.available == self.bytes_max
     }
 
     /// Refills the budget by one tick's share.
-    pub(crate) fn grow(&mut self) {
-        let grown = self.room.saturating_add(self.bytes_max.div_ceil(TICKS_PER_SECOND));
-        self.room = grown.min(self.bytes_max);
+    pub(crate) fn refill(&mut self) {
+        let grown = self.available.saturating_add(self.bytes_max.div_ceil(TICKS_PER_SECOND));
+        self.available = grown.min(self.bytes_max);
     }
 
     /// Spends budget on the range `from..to`. If there is not enough, records the range as skipped and
@@ -36,8 +36,8 @@ impl Budget {
         // After skipping, wait for half of the budget. Otherwise chunks would alternate between emitted and
         // skipped.
         let needed = if self.skipped.is_some() { length.max(self.bytes_max / 2) } else { length };
-        if self.room >= needed {
-            self.room -= length;
+        if self.available >= needed {
+            self.available -= length;
             return true;
         }
         let begin = self.skipped.map_or(from, |(begin, _)| begin);
@@ -61,15 +61,15 @@ mod tests {
         /// Each offset is either emitted or skipped, once and in order, and no second emits more than twice
         /// the rate.
         #[test]
-        fn everything_is_told_or_skipped(
+        fn every_offset_is_emitted_or_skipped(
             steps in prop::collection::vec((1..3_000_u64, 0..3_u64), 1..300),
             bytes_max in 3_000..20_000_u64,
         ) {
             let mut budget = Budget::new(bytes_max);
-            let (mut at, mut seen, mut told, mut ticks) = (0, 0, 0, 0);
+            let (mut at, mut seen, mut emitted, mut ticks) = (0, 0, 0, 0);
             for (length, grows) in steps {
                 for _ in 0..grows {
-                    budget.grow();
+                    budget.refill();
                 }
                 ticks += grows;
                 let to = at + length;
@@ -80,7 +80,7 @@ mod tests {
                     }
                     prop_assert_eq!(seen, at);
                     seen = to;
-                    told += length;
+                    emitted += length;
                 }
                 at = to;
             }
@@ -89,7 +89,7 @@ mod tests {
                 seen = to;
             }
             prop_assert_eq!(seen, at);
-            prop_assert!(told <= bytes_max + ticks * bytes_max.div_ceil(TICKS_PER_SECOND));
+            prop_assert!(emitted <= bytes_max + ticks * bytes_max.div_ceil(TICKS_PER_SECOND));
         }
     }
 }

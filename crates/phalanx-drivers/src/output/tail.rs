@@ -9,7 +9,7 @@ use super::{LAST_LINE_BYTES_MAX, LAST_LINES, Stream};
 pub(crate) struct Tail {
     lines: VecDeque<Vec<u8>>,
     /// The incomplete last line of each stream.
-    begun: [Vec<u8>; 2],
+    partial: [Vec<u8>; 2],
 }
 
 impl Tail {
@@ -20,15 +20,15 @@ impl Tail {
         let newlines = bytes.iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n');
         if let Some((at, _)) = newlines.map(|(at, byte)| (at, *byte)).nth(LAST_LINES) {
             self.lines.clear();
-            self.begun[stream as usize].clear();
+            self.partial[stream as usize].clear();
             bytes = &bytes[at + 1..];
         }
-        for part in bytes.split_inclusive(|byte| *byte == b'\n') {
-            let line = &mut self.begun[stream as usize];
-            let text = part.strip_suffix(b"\n").unwrap_or(part);
-            let room = LAST_LINE_BYTES_MAX.saturating_sub(line.len());
-            line.extend_from_slice(&text[..text.len().min(room)]);
-            if text.len() < part.len() {
+        for segment in bytes.split_inclusive(|byte| *byte == b'\n') {
+            let line = &mut self.partial[stream as usize];
+            let text = segment.strip_suffix(b"\n").unwrap_or(segment);
+            let remaining = LAST_LINE_BYTES_MAX.saturating_sub(line.len());
+            line.extend_from_slice(&text[..text.len().min(remaining)]);
+            if text.len() < segment.len() {
                 let line = std::mem::take(line);
                 self.end_line(line);
             }
@@ -44,7 +44,7 @@ impl Tail {
 
     /// Returns the lines, including each stream's incomplete last line. Invalid UTF-8 is replaced.
     pub(crate) fn into_lines(mut self) -> Vec<String> {
-        for line in std::mem::take(&mut self.begun) {
+        for line in std::mem::take(&mut self.partial) {
             if !line.is_empty() {
                 self.end_line(line);
             }
@@ -62,7 +62,7 @@ mod tests {
     proptest! {
         /// For any chunking, the result is the last lines of the full output, each truncated.
         #[test]
-        fn the_last_lines_of_one_stream_do_not_depend_on_the_cuts(
+        fn last_lines_do_not_depend_on_chunking(
             lengths in prop::collection::vec(0..2_000_usize, 0..150),
             cut in 1..70_000_usize,
             ends_in_line in any::<bool>(),
@@ -76,12 +76,12 @@ mod tests {
                 text.extend(b"half");
             }
             let mut tail = Tail::default();
-            for part in text.chunks(cut) {
-                tail.push(Stream::Stdout, part);
+            for chunk in text.chunks(cut) {
+                tail.push(Stream::Stdout, chunk);
             }
-            let whole = String::from_utf8(text).unwrap();
+            let output = String::from_utf8(text).unwrap();
             let mut lines: Vec<&str> =
-                whole.lines().map(|line| &line[..line.len().min(LAST_LINE_BYTES_MAX)]).collect();
+                output.lines().map(|line| &line[..line.len().min(LAST_LINE_BYTES_MAX)]).collect();
             lines.drain(..lines.len().saturating_sub(LAST_LINES));
             prop_assert_eq!(tail.into_lines(), lines);
         }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::class::Limits;
-use super::parent::Parent;
+use super::parent::ParentCgroup;
 
 /// The period of the CPU quota in microseconds: the kernel's default.
 const CPU_PERIOD: u64 = 100_000;
@@ -28,25 +28,25 @@ const PROCESSES: &str = "cgroup.procs";
 const CONTROLLERS: [&str; 3] = ["memory", "pids", "cpu"];
 
 /// The number of attempts to remove a cgroup that is not empty yet.
-const REMOVALS_MAX: usize = 100;
-const REMOVAL_INTERVAL: Duration = Duration::from_millis(10);
+const REMOVE_ATTEMPTS: usize = 100;
+const REMOVE_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The cgroups of one task and the limits that they enforce.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Groups {
+pub(super) struct Cgroups {
     /// The cgroup directories, which are removed when the task ends.
-    pub(super) folders: Vec<PathBuf>,
-    pub(super) holds_memory: bool,
-    pub(super) holds_processes: bool,
-    pub(super) holds_cpu: bool,
+    pub(super) directories: Vec<PathBuf>,
+    pub(super) limits_memory: bool,
+    pub(super) limits_processes: bool,
+    pub(super) limits_cpu: bool,
 }
 
-impl Groups {
+impl Cgroups {
     /// Creates the cgroups needed for `limits` under `parent`, as far as this process has permission.
-    pub(super) fn create(parent: &Parent, name: &str, limits: &Limits) -> Self {
+    pub(super) fn create(parent: &ParentCgroup, name: &str, limits: &Limits) -> Self {
         let mut groups = Self::default();
         if parent.is_unified() {
-            groups.create_unified(&parent.top(None), &parent.folder(None), name, limits);
+            groups.create_unified(&parent.top(None), &parent.directory(None), name, limits);
         } else {
             groups.create_each(parent, name, limits);
         }
@@ -54,27 +54,28 @@ impl Groups {
     }
 
     /// Returns the `cgroup.procs` files to which a process writes to join the cgroups.
-    pub(super) fn joins(&self) -> Vec<PathBuf> {
-        self.folders.iter().map(|folder| folder.join(PROCESSES)).collect()
+    pub(super) fn procs_files(&self) -> Vec<PathBuf> {
+        self.directories.iter().map(|directory| directory.join(PROCESSES)).collect()
     }
 
     /// Finds the existing cgroups of the task `name` under `parent`.
-    pub(super) fn find(parent: &Parent, name: &str) -> Self {
-        let unified = [parent.folder(None).join(name)];
-        let each = CONTROLLERS.map(|controller| parent.folder(Some(controller)).join(name));
-        let folders = unified.into_iter().chain(each).filter(|folder| folder.join(PROCESSES).exists());
-        Self { folders: folders.collect(), ..Self::default() }
+    pub(super) fn find(parent: &ParentCgroup, name: &str) -> Self {
+        let unified = [parent.directory(None).join(name)];
+        let each = CONTROLLERS.map(|controller| parent.directory(Some(controller)).join(name));
+        let directories =
+            unified.into_iter().chain(each).filter(|directory| directory.join(PROCESSES).exists());
+        Self { directories: directories.collect(), ..Self::default() }
     }
 
     /// Kills all processes in the cgroups and removes them, waiting briefly for the processes to exit. A
     /// cgroup that is still occupied remains.
     pub(super) fn clear(&self) {
-        for folder in &self.folders {
-            for _ in 0..REMOVALS_MAX {
-                match fs::remove_dir(folder) {
+        for directory in &self.directories {
+            for _ in 0..REMOVE_ATTEMPTS {
+                match fs::remove_dir(directory) {
                     Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {
-                        kill_all(folder);
-                        sleep(REMOVAL_INTERVAL);
+                        kill_all(directory);
+                        sleep(REMOVE_INTERVAL);
                     }
                     _ => break,
                 }
@@ -84,14 +85,14 @@ impl Groups {
 
     /// Removes the cgroups that are empty.
     pub(super) fn remove(&self) {
-        for folder in &self.folders {
-            let _ = fs::remove_dir(folder);
+        for directory in &self.directories {
+            let _ = fs::remove_dir(directory);
         }
     }
 
     /// Creates a single cgroup v2 group with all controllers.
     fn create_unified(&mut self, top: &Path, parent: &Path, name: &str, limits: &Limits) {
-        let folder = parent.join(name);
+        let directory = parent.join(name);
         if *limits == Limits::default() || fs::create_dir_all(parent).is_err() {
             return;
         }
@@ -104,46 +105,46 @@ impl Groups {
                 let _ = fs::write(group.join("cgroup.subtree_control"), controller);
             }
         }
-        if fs::create_dir(&folder).is_err() {
+        if fs::create_dir(&directory).is_err() {
             return;
         }
         let [memory, processes, cpu] = unified_settings(limits);
-        let holds = |setting: Option<(&str, String)>| {
-            setting.is_some_and(|(file, value)| set(&folder, file, &value).is_ok())
+        let apply = |setting: Option<(&str, String)>| {
+            setting.is_some_and(|(file, value)| set(&directory, file, &value).is_ok())
         };
-        (self.holds_memory, self.holds_processes, self.holds_cpu) =
-            (holds(memory), holds(processes), holds(cpu));
-        if self.holds_memory {
+        (self.limits_memory, self.limits_processes, self.limits_cpu) =
+            (apply(memory), apply(processes), apply(cpu));
+        if self.limits_memory {
             // Disable swap, which would bypass the memory limit. The file is absent if there is no swap.
-            let _ = set(&folder, "memory.swap.max", "0");
+            let _ = set(&directory, "memory.swap.max", "0");
         }
-        if self.holds_memory || self.holds_processes || self.holds_cpu {
-            self.folders.push(folder);
+        if self.limits_memory || self.limits_processes || self.limits_cpu {
+            self.directories.push(directory);
         } else {
-            let _ = fs::remove_dir(folder);
+            let _ = fs::remove_dir(directory);
         }
     }
 
     /// Creates one cgroup v1 group per controller.
-    fn create_each(&mut self, parent: &Parent, name: &str, limits: &Limits) {
+    fn create_each(&mut self, parent: &ParentCgroup, name: &str, limits: &Limits) {
         let mut create = |controller: &str, settings: &[(&str, String)]| -> bool {
-            let folder = parent.folder(Some(controller)).join(name);
+            let directory = parent.directory(Some(controller)).join(name);
             if !parent.hierarchy(Some(controller)).join(PROCESSES).exists()
-                || fs::create_dir_all(&folder).is_err()
+                || fs::create_dir_all(&directory).is_err()
             {
                 return false;
             }
-            if settings.iter().all(|(file, value)| set(&folder, file, value).is_ok()) {
+            if settings.iter().all(|(file, value)| set(&directory, file, value).is_ok()) {
                 if controller == "memory" {
                     // Count swap toward the memory limit. The file is absent if swap accounting is off.
                     for (_, value) in settings {
-                        let _ = set(&folder, "memory.memsw.limit_in_bytes", value);
+                        let _ = set(&directory, "memory.memsw.limit_in_bytes", value);
                     }
                 }
-                self.folders.push(folder);
+                self.directories.push(directory);
                 return true;
             }
-            let _ = fs::remove_dir(folder);
+            let _ = fs::remove_dir(directory);
             false
         };
         let memory = limits
@@ -155,7 +156,7 @@ impl Groups {
             let period = ("cpu.cfs_period_us", CPU_PERIOD.to_string());
             create("cpu", &[period, ("cpu.cfs_quota_us", quota.to_string())])
         });
-        (self.holds_memory, self.holds_processes, self.holds_cpu) = (memory, processes, cpu);
+        (self.limits_memory, self.limits_processes, self.limits_cpu) = (memory, processes, cpu);
     }
 }
 
@@ -194,9 +195,9 @@ fn quota(limits: &Limits) -> Option<u64> {
 }
 
 /// Writes a cgroup setting. The file exists only if its controller is enabled.
-fn set(folder: &Path, file: &str, value: &str) -> io::Result<()> {
+fn set(directory: &Path, file: &str, value: &str) -> io::Result<()> {
     use std::io::Write;
-    fs::OpenOptions::new().write(true).open(folder.join(file))?.write_all(value.as_bytes())
+    fs::OpenOptions::new().write(true).open(directory.join(file))?.write_all(value.as_bytes())
 }
 
 #[cfg(test)]
@@ -211,13 +212,13 @@ mod tests {
         open_files: None,
     };
 
-    fn create(mount: &Path, parent: &str, name: &str, limits: &Limits) -> Groups {
+    fn create(mount: &Path, parent: &str, name: &str, limits: &Limits) -> Cgroups {
         let own = || Ok("0::/service\n".to_owned());
-        Groups::create(&Parent::find(mount, parent.as_ref(), own).unwrap(), name, limits)
+        Cgroups::create(&ParentCgroup::find(mount, parent.as_ref(), own).unwrap(), name, limits)
     }
 
     #[test]
-    fn version_2_is_told_each_limit_in_its_own_words() {
+    fn limits_map_to_v2_files() {
         let expected = [("memory.max", "67108864"), ("pids.max", "9"), ("cpu.max", "150000 100000")];
         assert_eq!(unified_settings(&ALL), expected.map(|(file, value)| Some((file, value.to_owned()))));
         assert_eq!(unified_settings(&Limits::default()), [None, None, None]);
@@ -226,39 +227,44 @@ mod tests {
     }
 
     #[test]
-    fn where_the_files_of_version_2_are_missing_nothing_holds_and_no_group_is_left() {
+    fn missing_v2_files_leave_no_limit_and_no_cgroup() {
         let mount = tempfile::tempdir().unwrap();
         fs::write(mount.path().join("cgroup.controllers"), "memory pids").unwrap();
         let parent = mount.path().join("phalanx");
         fs::create_dir(&parent).unwrap();
-        let asked = parent.join("cgroup.subtree_control");
+        let subtree_control = parent.join("cgroup.subtree_control");
         let groups = create(mount.path(), "phalanx", "task-a", &ALL);
-        assert_eq!(groups, Groups::default());
-        assert_eq!(fs::read_to_string(asked).unwrap(), "+cpu", "the last controller that was enabled");
+        assert_eq!(groups, Cgroups::default());
+        assert_eq!(
+            fs::read_to_string(subtree_control).unwrap(),
+            "+cpu",
+            "the last controller that was enabled"
+        );
         assert!(!parent.join("task-a").exists());
-        assert_eq!(create(mount.path(), "phalanx", "task-b", &Limits::default()), Groups::default());
+        assert_eq!(create(mount.path(), "phalanx", "task-b", &Limits::default()), Cgroups::default());
     }
 
     #[test]
-    fn each_group_on_the_way_hands_its_controllers_down() {
+    fn controllers_are_enabled_in_each_ancestor() {
         let mount = tempfile::tempdir().unwrap();
         fs::write(mount.path().join("cgroup.controllers"), "memory pids").unwrap();
         create(mount.path(), "phalanx/programs", "task-a", &ALL);
-        let asked = |group: &str| fs::read_to_string(mount.path().join(group).join("cgroup.subtree_control"));
+        let subtree_control =
+            |group: &str| fs::read_to_string(mount.path().join(group).join("cgroup.subtree_control"));
         for group in ["", "phalanx", "phalanx/programs"] {
-            assert_eq!(asked(group).unwrap(), "+cpu", "{group:?}");
+            assert_eq!(subtree_control(group).unwrap(), "+cpu", "{group:?}");
         }
         fs::remove_file(mount.path().join("cgroup.subtree_control")).unwrap();
         create(mount.path(), "./programs", "task-a", &ALL);
         assert_eq!(
-            (asked("service").unwrap(), asked("service/programs").unwrap()),
+            (subtree_control("service").unwrap(), subtree_control("service/programs").unwrap()),
             ("+cpu".into(), "+cpu".into())
         );
-        assert!(asked("").is_err(), "cgroups above the worker's own are not modified");
+        assert!(subtree_control("").is_err(), "cgroups above the worker's own are not modified");
     }
 
     #[test]
-    fn a_kill_for_want_of_memory_is_read_in_both_versions() {
+    fn oom_kill_is_detected_in_v1_and_v2() {
         let group = tempfile::tempdir().unwrap();
         let groups = [group.path().to_owned()];
         assert!(!was_out_of_memory(&groups), "a group without memory");

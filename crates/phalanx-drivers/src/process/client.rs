@@ -59,8 +59,8 @@ pub async fn why_missing(
     task: &TaskId,
     offset: u64,
 ) -> Result<Option<String>, ProgramError> {
-    let question = Follow { task: task.clone(), from: offset, bytes_max: 0, wait_ms: 0 };
-    match worker.request::<Process>(question).await {
+    let request = Follow { task: task.clone(), from: offset, bytes_max: 0, wait_ms: 0 };
+    match worker.request::<Process>(request).await {
         Ok(_) => Ok(None),
         Err(CallError::Failed(ProcessError::Disk(why))) => Ok(Some(why)),
         Err(error) => Err(error),

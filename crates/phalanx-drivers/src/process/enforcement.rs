@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use phalanx_jobs::TaskContext;
 
-use super::cgroup::Groups;
+use super::cgroup::Cgroups;
 use super::class::{InForce, Means, Process};
 use super::handler::Shared;
 use super::policy::Permit;
@@ -18,14 +18,14 @@ const NO_MEMORY_LIMIT: &str = "no cgroup enforces the memory limits of programs,
 impl Shared {
     /// Returns the rlimits for the limits that the cgroups do not enforce, and a summary of how each limit is
     /// enforced.
-    pub(super) fn hold(&self, permit: &Permit, groups: &Groups) -> (Resources, InForce) {
+    pub(super) fn plan_limits(&self, permit: &Permit, groups: &Cgroups) -> (Resources, InForce) {
         let limits = permit.limits;
         let uid = self.policy.user.map_or(rustix::process::getuid().as_raw(), |(user, _)| user);
         // The kernel does not apply the process limit to root.
         let counts = uid != 0;
         let resources = Resources {
-            memory_bytes: limits.memory_bytes.filter(|_| !groups.holds_memory),
-            processes: limits.processes.filter(|_| !groups.holds_processes && counts),
+            memory_bytes: limits.memory_bytes.filter(|_| !groups.limits_memory),
+            processes: limits.processes.filter(|_| !groups.limits_processes && counts),
             cpu_seconds: limits.cpu_seconds,
             open_files: limits.open_files,
         };
@@ -37,9 +37,9 @@ impl Shared {
         let others = resources.cpu_seconds.is_some() || resources.open_files.is_some();
         let in_force = InForce {
             limits,
-            memory: means(groups.holds_memory, resources.memory_bytes.is_some()),
-            processes: means(groups.holds_processes, resources.processes.is_some()),
-            cpu_percent: means(groups.holds_cpu, false),
+            memory: means(groups.limits_memory, resources.memory_bytes.is_some()),
+            processes: means(groups.limits_processes, resources.processes.is_some()),
+            cpu_percent: means(groups.limits_cpu, false),
             others: means(false, others),
         };
         (resources, in_force)
@@ -47,7 +47,7 @@ impl Shared {
 
     /// Reports each limit that is not enforced as requested, in the logs of the worker and of the task.
     pub(super) async fn report_limits(&self, cx: &TaskContext<Process>, in_force: &InForce) {
-        if in_force.memory == Means::Rlimit && !self.is_told.swap(true, Ordering::Relaxed) {
+        if in_force.memory == Means::Rlimit && !self.has_warned.swap(true, Ordering::Relaxed) {
             tracing::warn!("{NO_MEMORY_LIMIT}");
         }
         let InForce { limits, processes, cpu_percent, .. } = *in_force;

@@ -21,9 +21,9 @@ pub const CODE: &[&str] = &[
 ];
 
 /// Returns whether the only purpose of this environment variable is to inject code.
-pub(super) fn brings_code(name: &str) -> bool {
+pub(super) fn injects_code(name: &str) -> bool {
     CODE.iter().any(|known| match known.strip_suffix('*') {
-        Some(begin) => name.starts_with(begin),
+        Some(prefix) => name.starts_with(prefix),
         None => *known == name,
     })
 }
@@ -33,12 +33,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn code_is_told_from_search_paths_and_options() {
+    fn search_paths_and_options_are_not_code_injection() {
         for name in ["LD_PRELOAD", "LD_AUDIT", "BASH_ENV", "BASH_FUNC_ls%%", "LUA_INIT", "LUA_INIT_5_4"] {
-            assert!(brings_code(name), "{name}");
+            assert!(injects_code(name), "{name}");
         }
         for name in ["LD_LIBRARY_PATH", "PATH", "ENV", "PYTHONPATH", "JAVA_TOOL_OPTIONS", "ld_preload", ""] {
-            assert!(!brings_code(name), "{name}");
+            assert!(!injects_code(name), "{name}");
         }
     }
 }

@@ -11,28 +11,28 @@ use phalanx_jobs::{BlockingPanicked, JobHandler, Kept, RequestContext, TaskConte
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::beginning::{Beginning, Started, Task};
-use super::cgroup::Groups;
-use super::checking::{Checks, Health};
+use super::cgroup::Cgroups;
 use super::class::{
     Finished, Follow, InForce, LogState, PAGE_BYTES_MAX, PAGE_CHUNKS_MAX, Page, Process, ProcessError, Run,
     WhenAgentEnds,
 };
-use super::ending::{address_space, why};
+use super::emitter::EventEmitter;
+use super::exit::{address_space_hint, end_reason};
 use super::flow::serve;
-use super::folders;
-use super::live::{Live, Tasks};
+use super::health_check::{Health, HealthChecker};
+use super::live::{LiveTask, Tasks};
 use super::log::{Limit, read_page};
-use super::parent::Parent;
+use super::monitor::{Monitor, ServeFuture};
+use super::parent::ParentCgroup;
 use super::policy::{Permit, Policy, PolicyError};
-use super::protocol::{Begin, Deadlines, Ended, Launch, Resources};
+use super::protocol::{Deadlines, Ended, Launch, Resources, StartSpec};
 use super::readopt;
 use super::record::Record;
-use super::running::{Running, Serving};
-use super::shelf::{NoFolder, Room};
+use super::retention::{CreateDirError, RetentionLimits};
+use super::start::{NewProgram, TaskSettings, TaskStart};
 use super::supervision::OUTPUT_STEP;
-use super::supervisor::{Supervised, deadlines};
-use super::telling::Telling;
+use super::supervisor::{SupervisorHandle, deadlines};
+use super::task_dir;
 use crate::explain::explained;
 use crate::task_variables;
 
@@ -56,21 +56,21 @@ pub(super) struct Shared {
     /// The known tasks. Locked while a task directory is created, so that a new one is not evicted.
     pub(super) tasks: Mutex<Tasks>,
     /// Whether the warning about address space limits has been logged.
-    pub(super) is_told: AtomicBool,
+    pub(super) has_warned: AtomicBool,
 }
 
 /// A guard that keeps a task registered as running until it is dropped.
 pub(super) struct Registered {
     pub(super) shared: Arc<Shared>,
     pub(super) name: String,
-    pub(super) groups: Groups,
+    pub(super) groups: Cgroups,
 }
 
 impl Drop for Registered {
     fn drop(&mut self) {
-        let folder = self.shared.policy.logs.join(&self.name);
+        let directory = self.shared.policy.logs.join(&self.name);
         self.shared.tasks().end(&self.name, |live| {
-            live.trouble().is_some() || (live.ended().is_some() && !folders::has_end(&folder))
+            live.log_failure().is_some() || (live.ended().is_some() && !task_dir::has_end(&directory))
         });
         // The supervisor normally removes the cgroups. This covers one that did not get that far. Occupied
         // cgroups remain.
@@ -85,14 +85,14 @@ impl Programs {
     ///
     /// Returns a [`PolicyError`] if the policy is invalid.
     pub fn new(policy: Policy) -> Result<Self, PolicyError> {
-        let policy = policy.in_force()?;
+        let policy = policy.activate()?;
         readopt::clear_orphans(&policy);
-        if let Some(Err(error)) = policy.parent.as_ref().map(Parent::make_room) {
+        if let Some(Err(error)) = policy.parent.as_ref().map(ParentCgroup::move_to_leaf) {
             tracing::warn!(%error, "cannot modify the worker's own cgroup: set Delegate=yes in its systemd unit");
         }
         let free = Semaphore::new(policy.programs_max as usize);
         Ok(Self {
-            shared: Arc::new(Shared { policy, tasks: Mutex::default(), is_told: AtomicBool::default() }),
+            shared: Arc::new(Shared { policy, tasks: Mutex::default(), has_warned: AtomicBool::default() }),
             free,
         })
     }
@@ -101,7 +101,7 @@ impl Programs {
         if cx.is_kept() {
             // A kept program is already running, even if the current policy would not allow starting it.
             let _permit = self.free.try_acquire();
-            return readopt::go_on(&self.shared, cx, run).await;
+            return readopt::resume(&self.shared, cx, run).await;
         }
         if let Some(data) = cx.data() {
             let path = data.to_str().ok_or_else(|| {
@@ -112,47 +112,49 @@ impl Programs {
         let time_limit = crate::timeout::take(&mut run.environment);
         let too_many = ProcessError::TooMany(self.shared.policy.programs_max);
         let _permit = self.free.try_acquire().map_err(|_| too_many)?;
-        let (shared, name) = (self.shared.clone(), folders::name(cx.id()));
-        let keeper = (run.when_agent_ends == WhenAgentEnds::Keep).then(|| cx.clone());
+        let (shared, name) = (self.shared.clone(), task_dir::name(cx.id()));
+        let kept_task = (run.when_agent_ends == WhenAgentEnds::Keep).then(|| cx.clone());
         let stdin_waiting = (run.stdin_open || run.terminal.is_some()).then_some(0);
         let has_terminal = run.terminal.is_some();
-        let task = Task { stdin_waiting, has_terminal, must_succeed: run.must_succeed };
-        let per_second = self.shared.per_second(&run);
-        let record = keeper.as_ref().map(|cx| (cx.id().clone(), cx.on_disconnect(), cx.instance().cloned()));
+        let task = TaskSettings { stdin_waiting, has_terminal, must_succeed: run.must_succeed };
+        let per_second = self.shared.event_rate_limit(&run);
+        let record =
+            kept_task.as_ref().map(|cx| (cx.id().clone(), cx.on_disconnect(), cx.instance().cloned()));
         let prepared = cx
             .blocking(move || shared.prepare(name, run, record))
             .await
             .map_err(|error| panicked(&error))??;
         let Prepared { registered, mut begin, in_force, live, health } = prepared;
-        let (checks, known) = (Checks::new(&registered, cx, health), live.clone());
+        let (checks, known) = (HealthChecker::new(&registered, cx, health), live.clone());
         self.shared.report_limits(cx, &in_force).await;
         task_variables::add(cx, &mut begin.launch.environment);
         begin.deadlines = deadlines(cx, time_limit);
-        let (folder, is_kept) = (begin.folder.clone(), keeper.is_some());
+        let (directory, is_kept) = (begin.directory.clone(), kept_task.is_some());
         if is_kept {
             cx.outlive_worker(true).await;
         }
-        let started = Started {
+        let started = NewProgram {
             in_force,
-            folder: begin.launch.working_folder.display().to_string(),
+            working_directory: begin.launch.working_directory.display().to_string(),
             has_timeout: time_limit.is_some(),
         };
-        let finished = match Supervised::start(&self.shared.policy, begin, keeper).await {
+        let finished = match SupervisorHandle::start(&self.shared.policy, begin, kept_task).await {
             Ok(mut supervised) => {
                 let output = supervised.take_output();
                 let serving =
-                    output.map(|output| Box::pin(serve(cx.clone(), output, live.clone())) as Serving);
-                let telling = Telling::new(cx, per_second, live);
-                let running = Running::new(cx, supervised, &task, telling).serving(serving).checked(checks);
-                running.run(Beginning::Started(started)).await
+                    output.map(|output| Box::pin(serve(cx.clone(), output, live.clone())) as ServeFuture);
+                let emitter = EventEmitter::new(cx, per_second, live);
+                let running =
+                    Monitor::new(cx, supervised, &task, emitter).serving(serving).with_health_check(checks);
+                running.run(TaskStart::Started(started)).await
             }
             Err(error) => Err(ProcessError::CannotStart(format!("cannot start its supervisor: {error}"))),
         };
         let has_reason = known.is_unhealthy() || known.ended().is_some_and(|ended| ended.expiry.is_some());
-        if let Some(why) = address_space(&in_force, &finished).filter(|_| !has_reason) {
+        if let Some(why) = address_space_hint(&in_force, &finished).filter(|_| !has_reason) {
             cx.explain_end(why).await;
         }
-        readopt::close(cx, registered, &finished, is_kept.then_some(folder)).await;
+        readopt::close(cx, registered, &finished, is_kept.then_some(directory)).await;
         finished
     }
 }
@@ -162,7 +164,7 @@ impl JobHandler<Process> for Programs {
         let cx = Arc::new(cx);
         cx.note_program(run.words()).await;
         let ended = self.run(&cx, run).await;
-        explained(&cx, ended, why).await
+        explained(&cx, ended, end_reason).await
     }
 
     fn tasks_max(&self) -> Option<usize> {
@@ -174,21 +176,22 @@ impl JobHandler<Process> for Programs {
     }
 
     async fn request(&self, cx: RequestContext, follow: Follow) -> Result<Page, ProcessError> {
-        let name = folders::name(&follow.task);
+        let name = task_dir::name(&follow.task);
         let mut wait = Duration::from_millis(follow.wait_ms.into()).min(WAIT_MAX);
         loop {
             // Read the in-memory state before the log, so that nothing is missed in between.
-            let (live, runs) = self.shared.tasks().find(&name).unzip();
-            let (from, bytes_max, runs) = (follow.from, follow.bytes_max as usize, runs == Some(true));
-            let known = live.as_ref().map(|live| Known { end: live.end(), ended: live.ended().cloned() });
+            let (live, is_running) = self.shared.tasks().find(&name).unzip();
+            let (from, bytes_max, is_running) =
+                (follow.from, follow.bytes_max as usize, is_running == Some(true));
+            let known = live.as_ref().map(|live| LogStatus { end: live.end(), ended: live.ended().cloned() });
             let more = live.map(|live| live.beyond(from));
-            let folder = self.shared.policy.logs.join(&name);
+            let directory = self.shared.policy.logs.join(&name);
             let page = cx
-                .blocking(move || page(&folder, from, bytes_max, runs, known.unwrap_or_default()))
+                .blocking(move || page(&directory, from, bytes_max, is_running, known.unwrap_or_default()))
                 .await
                 .map_err(|error| panicked(&error))??;
             if bytes_max == 0
-                && let Some(why) = self.shared.trouble(&name, from)
+                && let Some(why) = self.shared.log_failure(&name, from)
             {
                 return Err(ProcessError::Disk(why));
             }
@@ -196,7 +199,7 @@ impl JobHandler<Process> for Programs {
             match more {
                 // When there is nothing left to wait for, read the log one last time.
                 Some(more) if is_empty && page.state == LogState::GoesOn && !wait.is_zero() => {
-                    if !runs || timeout(wait, more).await.is_err() {
+                    if !is_running || timeout(wait, more).await.is_err() {
                         wait = Duration::ZERO;
                     }
                 }
@@ -224,23 +227,29 @@ fn disk(error: &std::io::Error) -> ProcessError {
 
 /// The in-memory state of a log, which may be ahead of what reached the disk.
 #[derive(Default)]
-struct Known {
+struct LogStatus {
     /// The log's end offset.
     end: u64,
     ended: Option<Ended>,
 }
 
 /// Reads a page of a task's log and determines whether more will follow.
-fn page(folder: &Path, from: u64, bytes_max: usize, runs: bool, known: Known) -> Result<Page, ProcessError> {
-    if !folder.is_dir() {
+fn page(
+    directory: &Path,
+    from: u64,
+    bytes_max: usize,
+    is_running: bool,
+    known: LogStatus,
+) -> Result<Page, ProcessError> {
+    if !directory.is_dir() {
         return Err(ProcessError::NoSuchLog);
     }
     // Check in this order, so that a task that ends between the two checks is not reported as lost.
-    let is_over = !runs && !folders::is_locked(folder);
-    let ended = folders::read_end(folder).map_err(|error| disk(&error))?.or(known.ended);
+    let is_over = !is_running && !task_dir::is_locked(directory);
+    let ended = task_dir::read_end(directory).map_err(|error| disk(&error))?.or(known.ended);
     let limit = Limit { bytes_max: bytes_max.clamp(1, PAGE_BYTES_MAX), chunks_max: PAGE_CHUNKS_MAX };
     let log_end = ended.as_ref().map_or(known.end, Ended::log_end);
-    let mut page = read_page(folder, from, limit, Some(log_end)).map_err(|error| disk(&error))?;
+    let mut page = read_page(directory, from, limit, Some(log_end)).map_err(|error| disk(&error))?;
     let has_nothing = page.chunks.is_empty() && page.gap.is_none();
     page.state = match ended {
         Some(ended) if page.next >= ended.log_end() => LogState::Ended(ended.exit),
@@ -252,9 +261,9 @@ fn page(folder: &Path, from: u64, bytes_max: usize, runs: bool, known: Known) ->
 
 struct Prepared {
     registered: Registered,
-    begin: Begin,
+    begin: StartSpec,
     in_force: InForce,
-    live: Arc<Live>,
+    live: Arc<LiveTask>,
     health: Option<Health>,
 }
 
@@ -265,9 +274,11 @@ impl Shared {
 
     /// Returns the disk error that prevented, or will prevent, writing `offset` of a log. Call this only once
     /// the task's directory exists, so that errors found while creating it are recorded.
-    fn trouble(&self, name: &str, offset: u64) -> Option<String> {
+    fn log_failure(&self, name: &str, offset: u64) -> Option<String> {
         let (live, _) = self.tasks().find(name)?;
-        live.trouble().filter(|trouble| trouble.from <= offset).map(|trouble| trouble.why.clone())
+        live.log_failure()
+            .filter(|log_failure| log_failure.from <= offset)
+            .map(|log_failure| log_failure.why.clone())
     }
 
     /// Checks a run against the policy, creates its directory and cgroups, and builds its supervisor's
@@ -281,83 +292,83 @@ impl Shared {
         let (is_attached, kept_environment) = (run.take_attached(), run.kept_environment());
         let health = self.health(&mut run)?;
         let permit = self.policy.check(&run)?;
-        let (folder, live) = self.register(&name)?;
+        let (directory, live) = self.register(&name)?;
         let groups = match &self.policy.parent {
-            Some(parent) => Groups::create(parent, &name, &permit.limits),
-            None => Groups::default(),
+            Some(parent) => Cgroups::create(parent, &name, &permit.limits),
+            None => Cgroups::default(),
         };
         let registered = Registered { shared: self.clone(), name, groups };
         if let Some((task, on_disconnect, instance)) = keep {
             let run = Run { environment: kept_environment, ..run.clone() };
-            let groups = registered.groups.folders.clone();
+            let groups = registered.groups.directories.clone();
             let record = Record { task, on_disconnect, instance, run, groups };
-            record.write(&folder).map_err(|error| disk(&error))?;
+            record.write(&directory).map_err(|error| disk(&error))?;
         }
-        let (resources, in_force) = self.hold(&permit, &registered.groups);
-        let begin = self.begin(run, permit, folder, &registered.groups, resources);
-        let begin = Begin { is_attached, ..begin };
+        let (resources, in_force) = self.plan_limits(&permit, &registered.groups);
+        let begin = self.start_spec(run, permit, directory, &registered.groups, resources);
+        let begin = StartSpec { is_attached, ..begin };
         Ok(Prepared { registered, begin, in_force, live, health })
     }
 
     /// Returns a run's rate limit for output events in bytes per second, or `None` if they are disabled.
-    pub(super) fn per_second(&self, run: &Run) -> Option<u64> {
+    pub(super) fn event_rate_limit(&self, run: &Run) -> Option<u64> {
         run.output_events.then_some(self.policy.event_bytes_per_second_max)
     }
 
-    fn register(&self, name: &str) -> Result<(PathBuf, Arc<Live>), ProcessError> {
+    fn register(&self, name: &str) -> Result<(PathBuf, Arc<LiveTask>), ProcessError> {
         let mut tasks = self.tasks();
-        let room = Room {
+        let limits = RetentionLimits {
             bytes_max: self.policy.logs_bytes_max,
             log_bytes_max: self.policy.log_bytes_max,
             ended_max: self.policy.logs_kept_max,
         };
-        let folder = tasks.make_folder(&self.policy.logs, name, room);
-        let folder = folder.map_err(|error| match error {
-            NoFolder::Full => ProcessError::LogsFull(room.bytes_max),
-            NoFolder::Disk(error) => disk(&error),
+        let directory = tasks.create_directory(&self.policy.logs, name, limits);
+        let directory = directory.map_err(|error| match error {
+            CreateDirError::Full => ProcessError::LogsFull(limits.bytes_max),
+            CreateDirError::Disk(error) => disk(&error),
         })?;
         let live = tasks.begin(name);
         // Detect a full disk before the program starts, rather than at its first output.
-        if let Err(error) = folders::try_room(&folder) {
-            live.note_trouble(error.to_string());
+        if let Err(error) = task_dir::probe_free_space(&directory) {
+            live.note_log_failure(error.to_string());
         }
-        Ok((folder, live))
+        Ok((directory, live))
     }
 
-    pub(super) fn begin(
+    pub(super) fn start_spec(
         &self,
         run: Run,
         permit: Permit,
-        folder: PathBuf,
-        groups: &Groups,
+        directory: PathBuf,
+        groups: &Cgroups,
         resources: Resources,
-    ) -> Begin {
+    ) -> StartSpec {
         let steps_per_second = 1_000 / OUTPUT_STEP.as_millis().max(1) as u64;
-        Begin {
+        StartSpec {
             launch: Launch {
                 program: permit.program,
                 name: run.program,
                 arguments: run.arguments,
                 environment: run.environment,
-                working_folder: permit.folder,
+                working_directory: permit.directory,
                 roots: self.policy.roots().to_vec(),
-                cgroup_joins: groups.joins(),
+                cgroup_joins: groups.procs_files(),
                 resources,
                 user: self.policy.user,
                 has_terminal: run.terminal.is_some(),
-                error_file: folders::launch_error(&folder),
+                error_file: task_dir::launch_error(&directory),
             },
             log_bytes_max: self.policy.log_bytes_max,
             output_bytes_per_step: self.policy.output_bytes_per_second_max.div_ceil(steps_per_second),
             stdin_open: run.stdin_open,
-            tells_output: run.output_events,
+            emits_output: run.output_events,
             keeps: run.when_agent_ends == WhenAgentEnds::Keep,
             terminal: run.terminal,
             is_attached: false,
-            cgroups: groups.folders.clone(),
+            cgroups: groups.directories.clone(),
             deadlines: Deadlines::default(),
             user_groups: self.policy.user_groups.clone(),
-            folder,
+            directory,
         }
     }
 }

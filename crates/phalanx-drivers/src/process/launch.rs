@@ -15,7 +15,7 @@ use rustix::process::{
 use rustix::thread::{set_thread_gid, set_thread_groups, set_thread_uid};
 
 use super::protocol::{Launch, Resources, read};
-use super::{folders, inheritance, orphans, terminal};
+use super::{inheritance, orphans, task_dir, terminal};
 use crate::private;
 
 /// The exit code of a failed launch. The reason is written to the task's directory.
@@ -31,7 +31,7 @@ pub(super) fn run() -> i32 {
     // Open this first, because the process may switch to another user.
     let Ok(mut report) = private::create(&launch.error_file) else { return FAILED };
     let error = match dies_too.map_err(io::Error::from).and_then(|()| prepare(&launch, &groups, supervisor)) {
-        Ok(()) => become_program(launch),
+        Ok(()) => exec_program(launch),
         Err(error) => error,
     };
     if report.write_all(error.to_string().as_bytes()).is_err() {
@@ -51,28 +51,27 @@ impl Read for Unbuffered {
 }
 
 fn prepare(launch: &Launch, groups: &[u32], supervisor: Option<Pid>) -> io::Result<()> {
-    if let Some(folder) = folders::containing(&launch.error_file) {
-        orphans::mark(folder);
+    if let Some(directory) = task_dir::containing(&launch.error_file) {
+        orphans::mark(directory);
     }
     if launch.has_terminal {
-        terminal::take(launch.user).map_err(|error| told("cannot set up the terminal", &error))?;
+        terminal::take(launch.user).map_err(|error| with_context("cannot set up the terminal", &error))?;
     }
     for join in &launch.cgroup_joins {
         // Writing 0 moves the writing process.
-        fs::write(join, "0").map_err(|error| told("cannot join the cgroup", &error))?;
+        fs::write(join, "0").map_err(|error| with_context("cannot join the cgroup", &error))?;
     }
-    let folder = launch.working_folder.display().to_string();
-    std::env::set_current_dir(&launch.working_folder).map_err(|error| told(&folder, &error))?;
+    let directory = launch.working_directory.display().to_string();
+    std::env::set_current_dir(&launch.working_directory).map_err(|error| with_context(&directory, &error))?;
     // The worker checked the path earlier. Check the actual directory too, in case it changed.
     let real = std::env::current_dir()?;
     if !launch.roots.iter().any(|root| real.starts_with(root)) {
         return Err(io::Error::other(format!("{} is no longer under an allowed root", real.display())));
     }
-    limit(&launch.resources).map_err(|error| told("cannot set resource limits", &error))?;
+    limit(&launch.resources).map_err(|error| with_context("cannot set resource limits", &error))?;
     match launch.user {
-        Some((user, group)) => {
-            become_user(user, group, groups, supervisor).map_err(|error| told("cannot switch user", &error))
-        }
+        Some((user, group)) => become_user(user, group, groups, supervisor)
+            .map_err(|error| with_context("cannot switch user", &error)),
         None => Ok(()),
     }
 }
@@ -87,8 +86,8 @@ fn become_user(user: u32, group: u32, groups: &[u32], supervisor: Option<Pid>) -
     if getppid() == supervisor { Ok(()) } else { Err(io::Error::other("the supervisor has exited")) }
 }
 
-fn told(what: &str, error: &io::Error) -> io::Error {
-    io::Error::new(error.kind(), format!("{what}: {error}"))
+fn with_context(context: &str, error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("{context}: {error}"))
 }
 
 fn limit(resources: &Resources) -> io::Result<()> {
@@ -108,11 +107,11 @@ fn limit(resources: &Resources) -> io::Result<()> {
     Ok(())
 }
 
-fn become_program(launch: Launch) -> io::Error {
+fn exec_program(launch: Launch) -> io::Error {
     if let Err(error) = inheritance::reset_signals() {
-        return told("cannot reset signals", &error);
+        return with_context("cannot reset signals", &error);
     }
     let mut command = Command::new(&launch.program);
     command.arg0(launch.name).args(launch.arguments).env_clear().envs(launch.environment);
-    told(&launch.program.display().to_string(), &command.exec())
+    with_context(&launch.program.display().to_string(), &command.exec())
 }

@@ -70,11 +70,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_smaller_limit_is_in_force() {
+    fn smaller_limit_applies() {
         let limits = Limits { memory_bytes: Some(10), open_files: Some(5), ..Limits::default() };
-        let asked = Limits { memory_bytes: Some(20), processes: Some(3), ..Limits::default() };
+        let requested = Limits { memory_bytes: Some(20), processes: Some(3), ..Limits::default() };
         let both =
             Limits { memory_bytes: Some(10), processes: Some(3), open_files: Some(5), ..Limits::default() };
-        assert_eq!(limits.min(asked), both);
+        assert_eq!(limits.min(requested), both);
     }
 }

@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
 
 use super::protocol::Ended;
-use super::shelf::{NoFolder, Room, Shelf};
+use super::retention::{CreateDirError, Retention, RetentionLimits};
 
 /// The number of finished tasks kept in memory because their directories are incomplete. Each takes up to
 /// about 50 KB.
@@ -17,14 +17,14 @@ const REMEMBERED_MAX: usize = 64;
 
 /// A failure to write part of a log to disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Trouble {
+pub(super) struct LogFailure {
     /// The first offset that may be missing.
     pub(super) from: u64,
     /// The operating system's error message.
     pub(super) why: String,
 }
 
-impl fmt::Display for Trouble {
+impl fmt::Display for LogFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "cannot write the program's log to the worker's disk: {}", self.why)
     }
@@ -35,19 +35,19 @@ impl fmt::Display for Trouble {
 struct Progress {
     end: u64,
     /// Whether the log has ended.
-    is_over: bool,
+    is_closed: bool,
 }
 
 /// The in-memory state of a running task, or of a finished one whose directory is incomplete.
 #[derive(Debug, Default)]
-pub(super) struct Live {
+pub(super) struct LiveTask {
     progress: watch::Sender<Progress>,
-    trouble: OnceLock<Trouble>,
+    log_failure: OnceLock<LogFailure>,
     ended: OnceLock<Ended>,
     is_unhealthy: AtomicBool,
 }
 
-impl Live {
+impl LiveTask {
     /// Records the log's new end offset.
     pub(super) fn note_end(&self, end: u64) {
         self.progress.send_modify(|progress| progress.end = end);
@@ -63,17 +63,17 @@ impl Live {
         let mut progress = self.progress.subscribe();
         async move {
             // If the sender is dropped, no more output will follow either.
-            let _ = progress.wait_for(|progress| progress.is_over || progress.end > offset).await;
+            let _ = progress.wait_for(|progress| progress.is_closed || progress.end > offset).await;
         }
     }
 
     /// Records that the log could not be written from its current end. Only the first failure is kept.
-    pub(super) fn note_trouble(&self, why: String) {
-        let _ = self.trouble.set(Trouble { from: self.end(), why });
+    pub(super) fn note_log_failure(&self, why: String) {
+        let _ = self.log_failure.set(LogFailure { from: self.end(), why });
     }
 
-    pub(super) fn trouble(&self) -> Option<&Trouble> {
-        self.trouble.get()
+    pub(super) fn log_failure(&self) -> Option<&LogFailure> {
+        self.log_failure.get()
     }
 
     /// Records that the program failed its health check.
@@ -87,11 +87,11 @@ impl Live {
 
     pub(super) fn note_ended(&self, ended: &Ended) {
         let _ = self.ended.set(ended.clone());
-        self.note_over();
+        self.close();
     }
 
-    fn note_over(&self) {
-        self.progress.send_modify(|progress| progress.is_over = true);
+    fn close(&self) {
+        self.progress.send_modify(|progress| progress.is_closed = true);
     }
 
     pub(super) fn ended(&self) -> Option<&Ended> {
@@ -102,28 +102,33 @@ impl Live {
 /// The tasks of this worker process, keyed by directory name.
 #[derive(Debug, Default)]
 pub(super) struct Tasks {
-    running: BTreeMap<String, Arc<Live>>,
-    shelf: Shelf,
-    remembered: VecDeque<(String, Arc<Live>)>,
+    running: BTreeMap<String, Arc<LiveTask>>,
+    retention: Retention,
+    remembered: VecDeque<(String, Arc<LiveTask>)>,
 }
 
 impl Tasks {
     /// Creates the directory for a new task.
-    pub(super) fn make_folder(&mut self, root: &Path, name: &str, room: Room) -> Result<PathBuf, NoFolder> {
-        let Self { running, shelf, .. } = self;
-        shelf.create(root, name, room, |name| running.contains_key(name))
+    pub(super) fn create_directory(
+        &mut self,
+        root: &Path,
+        name: &str,
+        limits: RetentionLimits,
+    ) -> Result<PathBuf, CreateDirError> {
+        let Self { running, retention, .. } = self;
+        retention.create(root, name, limits, |name| running.contains_key(name))
     }
 
     /// Registers a task as running, or returns its state if it already is.
-    pub(super) fn begin(&mut self, name: &str) -> Arc<Live> {
+    pub(super) fn begin(&mut self, name: &str) -> Arc<LiveTask> {
         self.running.entry(name.to_owned()).or_default().clone()
     }
 
     /// Unregisters a finished task. Its state stays in memory if `remembers` returns `true`, meaning that its
     /// directory lacks the exit status or part of the log.
-    pub(super) fn end(&mut self, name: &str, remembers: impl FnOnce(&Live) -> bool) {
+    pub(super) fn end(&mut self, name: &str, remembers: impl FnOnce(&LiveTask) -> bool) {
         let Some(live) = self.running.remove(name) else { return };
-        live.note_over();
+        live.close();
         if remembers(&live) {
             if self.remembered.len() == REMEMBERED_MAX {
                 self.remembered.pop_front();
@@ -133,7 +138,7 @@ impl Tasks {
     }
 
     /// Returns a task's state and whether it is running.
-    pub(super) fn find(&self, name: &str) -> Option<(Arc<Live>, bool)> {
+    pub(super) fn find(&self, name: &str) -> Option<(Arc<LiveTask>, bool)> {
         let running = self.running.get(name).map(|live| (live.clone(), true));
         let remembered = || self.remembered.iter().rev().find(|(other, _)| other == name);
         running.or_else(|| remembered().map(|(_, live)| (live.clone(), false)))
@@ -147,48 +152,48 @@ mod tests {
 
     use super::*;
 
-    fn is_there(future: impl Future) -> bool {
+    fn is_ready(future: impl Future) -> bool {
         matches!(pin!(future).poll(&mut Context::from_waker(Waker::noop())), Poll::Ready(_))
     }
 
     #[test]
-    fn only_what_no_folder_tells_is_remembered_and_that_is_bounded() {
+    fn only_incomplete_tasks_are_remembered_up_to_limit() {
         let mut tasks = Tasks::default();
         let names: Vec<String> = (0..=REMEMBERED_MAX).map(|number| format!("task-{number}")).collect();
         for name in &names {
-            tasks.begin(name).note_trouble("full".into());
+            tasks.begin(name).note_log_failure("full".into());
             tasks.begin("task-well");
             assert!(tasks.find(name).unwrap().1);
             for name in [name, "task-well"] {
-                tasks.end(name, |live| live.trouble().is_some());
+                tasks.end(name, |live| live.log_failure().is_some());
             }
         }
         assert!(tasks.find("task-well").is_none() && tasks.find(&names[0]).is_none());
         let (live, runs) = tasks.find(&names[1]).unwrap();
-        assert_eq!((live.trouble().unwrap().why.as_str(), runs), ("full", false));
+        assert_eq!((live.log_failure().unwrap().why.as_str(), runs), ("full", false));
     }
 
     #[test]
-    fn trouble_begins_where_the_log_was() {
-        let live = Live::default();
+    fn log_failure_starts_at_current_end() {
+        let live = LiveTask::default();
         live.note_end(7);
-        live.note_trouble("full".into());
+        live.note_log_failure("full".into());
         live.note_end(9);
-        live.note_trouble("again".into());
-        assert_eq!(live.trouble(), Some(&Trouble { from: 7, why: "full".into() }));
+        live.note_log_failure("again".into());
+        assert_eq!(live.log_failure(), Some(&LogFailure { from: 7, why: "full".into() }));
     }
 
     #[test]
-    fn a_reader_that_waits_for_more_hears_of_it_and_of_the_end() {
-        let live = Live::default();
+    fn waiting_reader_wakes_on_output_and_end() {
+        let live = LiveTask::default();
         live.note_end(7);
-        assert!(is_there(live.beyond(6)));
+        assert!(is_ready(live.beyond(6)));
         let (more, end) = (live.beyond(7), live.beyond(u64::MAX));
         live.note_end(8);
-        assert!(is_there(more) && !is_there(live.beyond(8)));
-        live.note_over();
-        assert!(is_there(end));
-        let orphan = Live::default().beyond(0);
-        assert!(is_there(orphan), "a dropped task produces no more output");
+        assert!(is_ready(more) && !is_ready(live.beyond(8)));
+        live.close();
+        assert!(is_ready(end));
+        let orphan = LiveTask::default().beyond(0);
+        assert!(is_ready(orphan), "a dropped task produces no more output");
     }
 }

@@ -13,36 +13,36 @@
 //! This driver is not a sandbox. An allowed program can do anything that its user can, restricted only by
 //! [`Policy::run_as`] and the resource limits.
 
-mod beginning;
 mod cgroup;
-mod checking;
 mod class;
 mod client;
 mod deadlines;
-mod ending;
+mod emitter;
 mod enforcement;
 mod environment;
+mod exit;
 mod flow;
-mod folders;
 mod handler;
+mod health_check;
 mod inheritance;
 mod launch;
 mod limits;
 mod live;
 mod log;
-mod orders;
+mod monitor;
 mod orphans;
 mod parent;
 mod policy;
 mod protocol;
 mod readopt;
 mod record;
+mod requests;
+mod retention;
 mod run;
-mod running;
-mod shelf;
+mod start;
 mod supervision;
 mod supervisor;
-mod telling;
+mod task_dir;
 mod terminal;
 mod tree;
 

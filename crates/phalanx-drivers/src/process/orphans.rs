@@ -18,8 +18,8 @@ const SCANS_MAX: usize = 100;
 
 /// Returns the mark for a task directory. Uses FNV-1a, because later worker versions must compute the same
 /// number.
-fn mark_of(folder: &Path) -> u64 {
-    let bytes = folder.as_os_str().as_bytes().iter();
+fn mark_of(directory: &Path) -> u64 {
+    let bytes = directory.as_os_str().as_bytes().iter();
     let hash = bytes.fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
     });
@@ -28,15 +28,15 @@ fn mark_of(folder: &Path) -> u64 {
 }
 
 /// Marks this process and its descendants as belonging to the task with this directory.
-pub(super) fn mark(folder: &Path) {
-    let limit = Rlimit { current: Some(mark_of(folder)), ..getrlimit(Resource::Locks) };
+pub(super) fn mark(directory: &Path) {
+    let limit = Rlimit { current: Some(mark_of(directory)), ..getrlimit(Resource::Locks) };
     // Under a finite hard limit the program runs without a mark.
     let _ = setrlimit(Resource::Locks, limit);
 }
 
 /// Kills every process that is marked with one of these task directories. Blocks while it reads `/proc`.
-pub(super) fn kill<'a>(folders: impl IntoIterator<Item = &'a Path>) {
-    let marks: BTreeSet<u64> = folders.into_iter().map(mark_of).collect();
+pub(super) fn kill<'a>(directories: impl IntoIterator<Item = &'a Path>) {
+    let marks: BTreeSet<u64> = directories.into_iter().map(mark_of).collect();
     if marks.is_empty() {
         return;
     }

@@ -14,7 +14,7 @@ const LEAF: &str = "phalanx-agent";
 
 /// The parent of all programs' cgroups.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Parent {
+pub(super) struct ParentCgroup {
     mount: PathBuf,
     path: PathBuf,
     /// The content of `/proc/self/cgroup` (cgroups(7)) if the path is relative to the worker's own cgroup, or
@@ -22,12 +22,12 @@ pub(super) struct Parent {
     own: Option<String>,
 }
 
-impl Parent {
+impl ParentCgroup {
     /// Resolves a configured cgroup path for this process. Returns `None` if it is absolute or contains `..`.
     pub(super) fn find(mount: &Path, path: &Path, own: impl FnOnce() -> io::Result<String>) -> Option<Self> {
         let is_below_own = path.components().next() == Some(Component::CurDir);
-        let path: PathBuf = path.components().filter(|part| *part != Component::CurDir).collect();
-        if !path.components().all(|part| matches!(part, Component::Normal(_))) {
+        let path: PathBuf = path.components().filter(|component| *component != Component::CurDir).collect();
+        if !path.components().all(|component| matches!(component, Component::Normal(_))) {
             return None;
         }
         // Without cgroup support, no cgroup limits are set, and each run reports that.
@@ -57,12 +57,12 @@ impl Parent {
     }
 
     /// Returns the directory of the parent cgroup.
-    pub(super) fn folder(&self, controller: Option<&str>) -> PathBuf {
+    pub(super) fn directory(&self, controller: Option<&str>) -> PathBuf {
         self.top(controller).join(&self.path)
     }
 
     /// Moves this process into a leaf cgroup, so that its own cgroup can enable controllers for children.
-    pub(super) fn make_room(&self) -> io::Result<()> {
+    pub(super) fn move_to_leaf(&self) -> io::Result<()> {
         if !self.is_below_own() || !self.is_unified() {
             return Ok(());
         }
@@ -77,10 +77,10 @@ impl Parent {
 /// controller list is empty in v2.
 fn group_of(own: &str, controller: Option<&str>) -> Option<PathBuf> {
     let group = own.lines().find_map(|line| {
-        let mut parts = line.splitn(3, ':').skip(1);
-        let controllers = parts.next()?;
-        let is_meant = controllers.split(',').any(|name| name == controller.unwrap_or_default());
-        parts.next().filter(|_| is_meant)
+        let mut fields = line.splitn(3, ':').skip(1);
+        let controllers = fields.next()?;
+        let is_match = controllers.split(',').any(|name| name == controller.unwrap_or_default());
+        fields.next().filter(|_| is_match)
     })?;
     let group = Path::new(group.trim_start_matches('/'));
     // Another driver in this process may already have moved it to the leaf.
@@ -94,21 +94,21 @@ mod tests {
     const OWN: &str = "9:name=systemd:/system.slice/phalanx.service\n4:memory:/system.slice/phalanx.service\n\
                        2:cpu,cpuacct:/\n0::/system.slice/phalanx.service/phalanx-agent\n";
 
-    fn parent(path: &str) -> Option<Parent> {
-        Parent::find("/groups".as_ref(), path.as_ref(), || Ok(OWN.to_owned()))
+    fn parent(path: &str) -> Option<ParentCgroup> {
+        ParentCgroup::find("/groups".as_ref(), path.as_ref(), || Ok(OWN.to_owned()))
     }
 
     #[test]
-    fn a_path_begins_at_the_top_or_at_the_workers_own_group() {
+    fn path_is_relative_to_mount_or_own_cgroup() {
         let top = parent("phalanx/programs").unwrap();
-        assert_eq!(top.folder(None), Path::new("/groups/phalanx/programs"));
-        assert_eq!(top.folder(Some("memory")), Path::new("/groups/memory/phalanx/programs"));
+        assert_eq!(top.directory(None), Path::new("/groups/phalanx/programs"));
+        assert_eq!(top.directory(Some("memory")), Path::new("/groups/memory/phalanx/programs"));
         let own = parent("./programs").unwrap();
-        assert_eq!(own.folder(None), Path::new("/groups/system.slice/phalanx.service/programs"));
+        assert_eq!(own.directory(None), Path::new("/groups/system.slice/phalanx.service/programs"));
         assert_eq!(own.top(Some("memory")), Path::new("/groups/memory/system.slice/phalanx.service"));
-        assert_eq!(own.folder(Some("cpu")), Path::new("/groups/cpu/programs"));
+        assert_eq!(own.directory(Some("cpu")), Path::new("/groups/cpu/programs"));
         assert_eq!(
-            own.folder(Some("pids")),
+            own.directory(Some("pids")),
             Path::new("/groups/pids/programs"),
             "a hierarchy that is not listed"
         );
@@ -119,19 +119,20 @@ mod tests {
     }
 
     #[test]
-    fn a_worker_moves_out_of_the_group_that_it_was_given() {
+    fn worker_moves_to_leaf_of_delegated_cgroup() {
         let mount = tempfile::tempdir().unwrap();
         let service = mount.path().join("phalanx.service");
         let find = |path: &str| {
-            Parent::find(mount.path(), path.as_ref(), || Ok("0::/phalanx.service\n".to_owned())).unwrap()
+            ParentCgroup::find(mount.path(), path.as_ref(), || Ok("0::/phalanx.service\n".to_owned()))
+                .unwrap()
         };
         fs::create_dir(&service).unwrap();
-        find("./programs").make_room().unwrap();
+        find("./programs").move_to_leaf().unwrap();
         assert!(!service.join(LEAF).exists(), "cgroup v1 needs no leaf");
         fs::write(mount.path().join("cgroup.controllers"), "memory").unwrap();
-        find("programs").make_room().unwrap();
+        find("programs").move_to_leaf().unwrap();
         assert!(!service.join(LEAF).exists(), "the parent is not in the worker's own cgroup");
-        find("./programs").make_room().unwrap();
+        find("./programs").move_to_leaf().unwrap();
         assert_eq!(fs::read_to_string(service.join(LEAF).join("cgroup.procs")).unwrap(), "0");
     }
 }

@@ -26,9 +26,9 @@ const ADDED_BYTES_MAX: usize = 4;
 /// A request from the worker to a supervisor. The end of the request stream means that the worker's process
 /// has exited.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Order {
+pub(super) enum Request {
     /// Run this program. Sent exactly once, as the first request.
-    Begin(Box<Begin>),
+    Start(Box<StartSpec>),
     /// Write this to the program's standard input. Answered by [`Report::StdinTaken`] or
     /// [`Report::StdinLost`].
     Write(Bytes),
@@ -39,11 +39,11 @@ pub(super) enum Order {
     /// Kill the program and its descendants.
     Kill,
     /// Stop keeping the program, so that it is killed when the worker's process exits.
-    LetDie,
+    StopKeeping,
     /// Resize the program's terminal.
     Resize(TerminalSize),
     /// Get the program's environment variables. Answered by [`Report::Environment`].
-    TellEnvironment,
+    GetEnvironment,
     /// Update the given values of [`Deadlines`]. Sent only to a supervisor that [enforces
     /// deadlines](SupervisorStatus::enforces_deadlines).
     Update { lease_ms: Option<u64>, grace_ms: Option<u64> },
@@ -54,10 +54,10 @@ pub(super) enum Order {
 
 /// A supervisor's instructions: the program to run and how to supervise it.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Begin {
+pub(super) struct StartSpec {
     pub(super) launch: Launch,
     /// The task's directory, where the log and the exit status are written.
-    pub(super) folder: PathBuf,
+    pub(super) directory: PathBuf,
     /// The size limit of the log. With 0, neither the log nor the exit status is written.
     pub(super) log_bytes_max: u64,
     /// The number of output bytes read per 50 ms step.
@@ -68,7 +68,7 @@ pub(super) struct Begin {
     /// program.
     pub(super) is_attached: bool,
     /// Whether output is sent to the worker in addition to being logged.
-    pub(super) tells_output: bool,
+    pub(super) emits_output: bool,
     /// Whether the program outlives the worker's process, with the supervisor waiting for the next one.
     pub(super) keeps: bool,
     /// The cgroups to remove when the program exits.
@@ -104,7 +104,7 @@ pub(super) struct Launch {
     pub(super) name: String,
     pub(super) arguments: Vec<String>,
     pub(super) environment: BTreeMap<String, String>,
-    pub(super) working_folder: PathBuf,
+    pub(super) working_directory: PathBuf,
     /// The allowed roots. The resolved working directory must be under one of them.
     pub(super) roots: Vec<PathBuf>,
     /// The `cgroup.procs` files through which the launcher joins the task's cgroups.
@@ -128,9 +128,9 @@ pub(super) struct Resources {
 
 /// A message from a supervisor to the worker.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Told {
+pub(super) enum Report {
     /// The program's process has started.
-    Started { pid: i32, holds_deadlines: bool },
+    Started { pid: i32, enforces_deadlines: bool },
     /// The program wrote output. Offsets also count bytes that were not sent.
     Output(Chunk),
     /// The log has grown to this offset. Replaces [`Report::Output`] when output events are disabled.
@@ -146,7 +146,7 @@ pub(super) enum Told {
     /// The program could not be started. This is the final message.
     Failed(String),
     /// The first message to a restarted worker that has reconnected.
-    Here(Here),
+    Status(SupervisorStatus),
     /// The environment variables that the program was started with.
     Environment(BTreeMap<String, String>),
     /// A deadline has passed, and the program is being stopped.
@@ -155,16 +155,16 @@ pub(super) enum Told {
 
 /// The state of a kept program, reported to a worker that reconnects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Here {
+pub(super) struct SupervisorStatus {
     pub(super) pid: i32,
     /// The log's end offset.
     pub(super) end: u64,
     /// The offset up to which output was sent to the previous worker process.
-    pub(super) told: u64,
+    pub(super) sent: u64,
     /// The number of queued stdin writes, or `None` if stdin is closed.
     pub(super) stdin_waiting: Option<u32>,
     /// Whether the supervisor enforces [`Deadlines`]. One older than 0.1.13 does not.
-    pub(super) holds_deadlines: bool,
+    pub(super) enforces_deadlines: bool,
 }
 
 /// A supervisor's report of a program's exit. Also written to the task's directory.
@@ -176,7 +176,7 @@ pub(super) struct Ended {
     pub(super) last_lines: Vec<String>,
     pub(super) out_of_memory: bool,
     /// The offset up to which output was sent to a worker process.
-    pub(super) told: u64,
+    pub(super) sent: u64,
     pub(super) expiry: Option<Expiry>,
 }
 
@@ -203,7 +203,7 @@ pub(super) fn read<T: DeserializeOwned>(source: &mut impl Read) -> io::Result<Op
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
         Err(error) => return Err(error),
     }
-    let mut body = vec![0; checked(length)?];
+    let mut body = vec![0; frame_length(length)?];
     source.read_exact(&mut body)?;
     decode(&body).map(Some)
 }
@@ -211,7 +211,7 @@ pub(super) fn read<T: DeserializeOwned>(source: &mut impl Read) -> io::Result<Op
 /// Removes and decodes the first frame in `buffer`, or returns `None` if it is incomplete.
 pub(super) fn take<T: DeserializeOwned>(buffer: &mut BytesMut) -> io::Result<Option<T>> {
     let Some(length) = buffer.first_chunk::<LENGTH_BYTES>() else { return Ok(None) };
-    let length = checked(*length)?;
+    let length = frame_length(*length)?;
     if buffer.len() < LENGTH_BYTES + length {
         return Ok(None);
     }
@@ -226,7 +226,7 @@ pub(super) fn decode<T: DeserializeOwned>(body: &[u8]) -> io::Result<T> {
     postcard::from_bytes(body).or_else(padded).map_err(io::Error::other)
 }
 
-fn checked(length: [u8; LENGTH_BYTES]) -> io::Result<usize> {
+fn frame_length(length: [u8; LENGTH_BYTES]) -> io::Result<usize> {
     usize::try_from(u32::from_le_bytes(length))
         .ok()
         .filter(|length| *length <= FRAME_BYTES_MAX)
@@ -241,46 +241,46 @@ mod tests {
 
     #[test]
     fn messages_of_an_older_supervisor_are_understood() {
-        assert!(matches!(decode(&[0, 14]), Ok(Told::Started { pid: 7, holds_deadlines: false })));
+        assert!(matches!(decode(&[0, 14]), Ok(Report::Started { pid: 7, enforces_deadlines: false })));
         assert!(matches!(
             decode(&[8, 14, 3, 2, 0]),
-            Ok(Told::Here(Here { pid: 7, holds_deadlines: false, .. }))
+            Ok(Report::Status(SupervisorStatus { pid: 7, enforces_deadlines: false, .. }))
         ));
         let ended: Ended = decode(&[0, 6, 1, 2, 0, 0, 3]).unwrap();
-        assert_eq!((ended.exit, ended.told, ended.expiry), (Exit::Code(3), 3, None));
+        assert_eq!((ended.exit, ended.sent, ended.expiry), (Exit::Code(3), 3, None));
         assert!(decode::<Ended>(&[]).is_err(), "an empty file is not an exit code of 0");
     }
 
     proptest! {
         /// Frames round-trip for any chunking of the bytes.
         #[test]
-        fn frames_come_whole(lengths in prop::collection::vec(0..5_000_usize, 1..8), cut in 1..3_000_usize) {
+        fn frames_round_trip(lengths in prop::collection::vec(0..5_000_usize, 1..8), cut in 1..3_000_usize) {
             let bytes: Vec<u8> = lengths
                 .iter()
-                .flat_map(|length| encode(&Order::Write(vec![7; *length].into())).unwrap())
+                .flat_map(|length| encode(&Request::Write(vec![7; *length].into())).unwrap())
                 .collect();
             let (mut buffer, mut taken) = (BytesMut::new(), Vec::new());
-            for part in bytes.chunks(cut) {
-                buffer.extend_from_slice(part);
-                while let Some(order) = take::<Order>(&mut buffer).unwrap() {
-                    let Order::Write(bytes) = order else { panic!("{order:?}") };
+            for chunk in bytes.chunks(cut) {
+                buffer.extend_from_slice(chunk);
+                while let Some(request) = take::<Request>(&mut buffer).unwrap() {
+                    let Request::Write(bytes) = request else { panic!("{request:?}") };
                     taken.push(bytes.len());
                 }
             }
             prop_assert_eq!(&taken, &lengths);
             let mut source = bytes.as_slice();
             for length in lengths {
-                let order = read::<Order>(&mut source).unwrap();
-                prop_assert!(matches!(order, Some(Order::Write(bytes)) if bytes.len() == length));
+                let request = read::<Request>(&mut source).unwrap();
+                prop_assert!(matches!(request, Some(Request::Write(bytes)) if bytes.len() == length));
             }
-            prop_assert!(read::<Order>(&mut source).unwrap().is_none());
+            prop_assert!(read::<Request>(&mut source).unwrap().is_none());
         }
 
         /// Decoding arbitrary bytes never panics.
         #[test]
-        fn any_bytes_are_taken(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
-            let _ = take::<Told>(&mut BytesMut::from(bytes.as_slice()));
-            let _ = read::<Order>(&mut bytes.as_slice());
+        fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+            let _ = take::<Report>(&mut BytesMut::from(bytes.as_slice()));
+            let _ = read::<Request>(&mut bytes.as_slice());
         }
     }
 }

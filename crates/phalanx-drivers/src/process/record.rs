@@ -8,7 +8,7 @@ use phalanx_jobs::wire::{Instance, OnDisconnect, TaskId};
 use serde::{Deserialize, Serialize};
 
 use super::class::{ARGUMENTS_BYTES_MAX, Run};
-use super::folders;
+use super::task_dir;
 use crate::private;
 
 /// The record's file name in the task's directory. The file exists until the task's end is reported.
@@ -35,30 +35,30 @@ pub(super) struct Record {
 
 impl Record {
     /// Writes the record atomically. It is not synced, because no program survives a machine failure.
-    pub(super) fn write(&self, folder: &Path) -> io::Result<()> {
+    pub(super) fn write(&self, directory: &Path) -> io::Result<()> {
         let mut bytes = vec![VERSION];
         bytes.extend(postcard::to_stdvec(self).map_err(io::Error::other)?);
-        let temporary = folder.join("kept.new");
+        let temporary = directory.join("kept.new");
         private::create(&temporary)?.write_all(&bytes)?;
-        fs::rename(temporary, folder.join(KEPT))
+        fs::rename(temporary, directory.join(KEPT))
     }
 
     /// Reads the record in a task's directory. Returns `None` if it is missing, unreadable by this build, or
     /// belongs to another task.
-    pub(super) fn read(folder: &Path) -> Option<Self> {
+    pub(super) fn read(directory: &Path) -> Option<Self> {
         let mut bytes = Vec::new();
-        let file = File::open(folder.join(KEPT)).ok()?;
+        let file = File::open(directory.join(KEPT)).ok()?;
         file.take(RECORD_BYTES_MAX).read_to_end(&mut bytes).ok()?;
         let (version, body) = bytes.split_first()?;
         let record: Self = postcard::from_bytes(body).ok().filter(|_| *version == VERSION)?;
-        let name = folders::name(&record.task);
-        (folder.file_name().and_then(|name| name.to_str()) == Some(name.as_str())).then_some(record)
+        let name = task_dir::name(&record.task);
+        (directory.file_name().and_then(|name| name.to_str()) == Some(name.as_str())).then_some(record)
     }
 
     /// Removes the record when the task's end has been, or is about to be, reported.
-    pub(super) fn remove(folder: &Path) {
+    pub(super) fn remove(directory: &Path) {
         // If this fails, the next worker process resumes the task, which ends immediately.
-        let _ = fs::remove_file(folder.join(KEPT));
+        let _ = fs::remove_file(directory.join(KEPT));
     }
 }
 
@@ -81,16 +81,16 @@ mod tests {
         }
     }
 
-    fn folder(root: &Path) -> PathBuf {
-        let folder = root.join(folders::name(&record().task));
-        fs::create_dir(&folder).unwrap();
-        folder
+    fn directory(root: &Path) -> PathBuf {
+        let directory = root.join(task_dir::name(&record().task));
+        fs::create_dir(&directory).unwrap();
+        directory
     }
 
     #[test]
-    fn a_record_is_read_as_it_was_written_and_only_where_it_belongs() {
+    fn record_round_trips_only_in_its_own_directory() {
         let root = tempfile::tempdir().unwrap();
-        let (here, other) = (folder(root.path()), root.path().join("task-c-8-3"));
+        let (here, other) = (directory(root.path()), root.path().join("task-c-8-3"));
         assert_eq!(Record::read(&here), None);
         record().write(&here).unwrap();
         assert_eq!(Record::read(&here), Some(record()));
@@ -108,18 +108,18 @@ mod tests {
     proptest! {
         /// Reading random, truncated or corrupted records never panics.
         #[test]
-        fn any_bytes_are_read(bytes in prop::collection::vec(any::<u8>(), 0..300), cut in 0..60_usize, at in 0..60_usize) {
+        fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..300), cut in 0..60_usize, at in 0..60_usize) {
             let root = tempfile::tempdir().unwrap();
-            let folder = folder(root.path());
-            fs::write(folder.join(KEPT), bytes).unwrap();
-            Record::read(&folder);
-            record().write(&folder).unwrap();
-            let mut bytes = fs::read(folder.join(KEPT)).unwrap();
+            let directory = directory(root.path());
+            fs::write(directory.join(KEPT), bytes).unwrap();
+            Record::read(&directory);
+            record().write(&directory).unwrap();
+            let mut bytes = fs::read(directory.join(KEPT)).unwrap();
             bytes.truncate(cut.max(1));
             let at = at % bytes.len();
             bytes[at] ^= 0x55;
-            fs::write(folder.join(KEPT), bytes).unwrap();
-            Record::read(&folder);
+            fs::write(directory.join(KEPT), bytes).unwrap();
+            Record::read(&directory);
         }
     }
 }

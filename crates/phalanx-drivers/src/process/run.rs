@@ -114,9 +114,16 @@ impl Run {
 
     /// Sets the working directory.
     #[must_use]
-    pub fn folder(mut self, folder: impl Into<String>) -> Self {
-        self.folder = Some(folder.into());
+    pub fn directory(mut self, directory: impl Into<String>) -> Self {
+        self.folder = Some(directory.into());
         self
+    }
+
+    /// The former name of [`directory`](Self::directory).
+    #[deprecated(since = "0.1.13", note = "renamed to `directory`")]
+    #[must_use]
+    pub fn folder(self, directory: impl Into<String>) -> Self {
+        self.directory(directory)
     }
 
     /// Runs the program in a pseudo-terminal of this size.

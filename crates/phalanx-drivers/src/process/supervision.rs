@@ -28,17 +28,17 @@ use tokio::time::Instant;
 use super::class::{Chunk, Exit, STDIN_WRITES_MAX, Stream};
 use super::deadlines::Watchdog;
 use super::flow::Outlet;
-use super::folders::{is_abandoned, write_end};
 use super::log::{CHUNK_BYTES_MAX, LogWriter};
-use super::orders::{Obedient, Stdin, listen};
-use super::protocol::{Begin, Ended, Expiry, Here, Order, Told, encode, read};
+use super::protocol::{Ended, Expiry, Report, Request, StartSpec, SupervisorStatus, encode, read};
+use super::requests::{RequestHandler, Stdin, listen};
 use super::supervisor::{LAUNCH, OWN_PROGRAM};
+use super::task_dir::{is_abandoned, write_end};
 use super::tree::{Tree, sweep};
 use super::{cgroup, inheritance, terminal};
 use crate::output::Tail;
 
 /// How long to wait for an exited program's streams to close if an unrelated process holds them open.
-const DRAIN: Duration = Duration::from_secs(2);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The time step of output rate limiting.
 pub(super) const OUTPUT_STEP: Duration = Duration::from_millis(50);
@@ -49,13 +49,13 @@ pub(super) fn run(no_new_privileges: bool) -> i32 {
     inheritance::close_files();
     let Ok(worker) = io::stdout().as_fd().try_clone_to_owned() else { return 1 };
     let sink = Arc::new(Sink::new(File::from(worker)));
-    let mut orders = io::stdin();
-    let Ok(Some(Order::Begin(begin))) = read::<Order>(&mut orders) else { return 1 };
+    let mut requests = io::stdin();
+    let Ok(Some(Request::Start(begin))) = read::<Request>(&mut requests) else { return 1 };
     // Set this before any thread is spawned, so that all descendants inherit it.
-    let held = if no_new_privileges { set_no_new_privs(true) } else { Ok(()) };
-    match held.map_err(io::Error::from).and_then(|()| supervise(&begin, &sink)) {
-        Ok(ended) => sink.tell(&Told::Ended(ended)),
-        Err(error) => sink.tell(&Told::Failed(error.to_string())),
+    let restricted = if no_new_privileges { set_no_new_privs(true) } else { Ok(()) };
+    match restricted.map_err(io::Error::from).and_then(|()| supervise(&begin, &sink)) {
+        Ok(ended) => sink.send(&Report::Ended(ended)),
+        Err(error) => sink.send(&Report::Failed(error.to_string())),
     }
     0
 }
@@ -69,10 +69,10 @@ struct SinkState {
     worker: Option<Box<dyn Write + Send>>,
     log: Option<LogWriter>,
     log_has_failed: bool,
-    tells_output: bool,
+    emits_output: bool,
     counts: [u64; 2],
     /// The offset up to which output was sent to a worker process.
-    told: u64,
+    sent: u64,
     tail: Tail,
 }
 
@@ -82,9 +82,9 @@ impl Sink {
             worker: Some(Box::new(worker)),
             log: None,
             log_has_failed: false,
-            tells_output: false,
+            emits_output: false,
             counts: [0; 2],
-            told: 0,
+            sent: 0,
             tail: Tail::default(),
         };
         Self { state: Mutex::new(state) }
@@ -94,16 +94,16 @@ impl Sink {
         work(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    fn open_log(&self, begin: &Begin) {
+    fn open_log(&self, begin: &StartSpec) {
         self.with(|state| {
             let has_log = begin.log_bytes_max > 0;
-            state.log = has_log.then(|| LogWriter::new(begin.folder.clone(), begin.log_bytes_max));
-            state.tells_output = begin.tells_output;
+            state.log = has_log.then(|| LogWriter::new(begin.directory.clone(), begin.log_bytes_max));
+            state.emits_output = begin.emits_output;
         });
     }
 
-    pub(super) fn tell(&self, told: &Told) {
-        self.with(|state| _ = state.tell(told));
+    pub(super) fn send(&self, report: &Report) {
+        self.with(|state| _ = state.send(report));
     }
 
     fn output(&self, stream: Stream, bytes: &[u8]) {
@@ -117,32 +117,32 @@ impl Sink {
             if let Err(error) = written
                 && !std::mem::replace(&mut state.log_has_failed, true)
             {
-                state.tell(&Told::LogFailed(error.to_string()));
+                state.send(&Report::LogFailed(error.to_string()));
             }
-            let told = if state.tells_output {
-                Told::Output(Chunk { offset, stream, bytes: Bytes::copy_from_slice(bytes) })
+            let report = if state.emits_output {
+                Report::Output(Chunk { offset, stream, bytes: Bytes::copy_from_slice(bytes) })
             } else {
-                Told::Logged { end }
+                Report::Logged { end }
             };
-            if state.tell(&told) {
-                state.told = end;
+            if state.send(&report) {
+                state.sent = end;
             }
         });
     }
 
     /// Attaches a restarted worker, sending it the current status and all later reports.
-    pub(super) fn welcome(&self, worker: UnixStream, pid: i32, stdin: &Stdin) {
+    pub(super) fn attach_worker(&self, worker: UnixStream, pid: i32, stdin: &Stdin) {
         self.with(|state| {
             let end = state.log.as_ref().map_or(0, LogWriter::end);
             state.worker = Some(Box::new(worker));
             // Read this under the lock. While no requests arrive, it changes only under this lock.
             let stdin_waiting = stdin.waiting();
-            state.tell(&Told::Here(Here {
+            state.send(&Report::Status(SupervisorStatus {
                 pid,
                 end,
-                told: state.told,
+                sent: state.sent,
                 stdin_waiting,
-                holds_deadlines: true,
+                enforces_deadlines: true,
             }));
         });
     }
@@ -150,9 +150,9 @@ impl Sink {
 
 impl SinkState {
     /// Sends a report to the worker and returns whether that succeeded.
-    fn tell(&mut self, told: &Told) -> bool {
+    fn send(&mut self, report: &Report) -> bool {
         let Some(worker) = &mut self.worker else { return false };
-        let written = encode(told).and_then(|frame| worker.write_all(&frame));
+        let written = encode(report).and_then(|frame| worker.write_all(&frame));
         if written.is_err() {
             // The worker's process has died. The request thread decides whether the program continues.
             self.worker = None;
@@ -161,22 +161,22 @@ impl SinkState {
     }
 }
 
-fn supervise(begin: &Begin, sink: &Arc<Sink>) -> io::Result<Ended> {
+fn supervise(begin: &StartSpec, sink: &Arc<Sink>) -> io::Result<Ended> {
     // Held for this process's lifetime, so that a worker that evicts old logs sees that this one is in use.
-    let _in_use = super::folders::lock(&begin.folder)?;
+    let _in_use = super::task_dir::lock(&begin.directory)?;
     sink.open_log(begin);
-    if is_abandoned(&begin.folder) {
+    if is_abandoned(&begin.directory) {
         return Err(io::Error::other("the restarted worker has abandoned the task"));
     }
-    let listener = if begin.keeps { Some(listen(&begin.folder)?) } else { None };
+    let listener = if begin.keeps { Some(listen(&begin.directory)?) } else { None };
     set_child_subreaper(Some(getpid()))?;
     let (terminal, mut child) = start(begin)?;
     let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
     let tree =
         Arc::new(Tree::new(pid.ok_or_else(|| io::Error::other("the program has no valid process ID"))?));
     let worker = sink.clone();
-    let watchdog = Watchdog::start(begin.deadlines, tree.clone(), move || worker.tell(&Told::Expired));
-    sink.tell(&Told::Started { pid: tree.pid(), holds_deadlines: true });
+    let watchdog = Watchdog::start(begin.deadlines, tree.clone(), move || worker.send(&Report::Expired));
+    sink.send(&Report::Started { pid: tree.pid(), enforces_deadlines: true });
 
     let outlet = if begin.is_attached { Some(Arc::new(Outlet::take()?)) } else { None };
     let mut pumps = Pumps::new(sink, outlet.as_ref(), begin.output_bytes_per_step);
@@ -193,18 +193,18 @@ fn supervise(begin: &Begin, sink: &Arc<Sink>) -> io::Result<Ended> {
     let input =
         child.stdin.take().ok_or_else(|| io::Error::other("the new process has no standard input"))?;
     let writes = feed(begin, input, terminal.as_ref(), &stdin, sink)?;
-    let obedient = Obedient {
+    let handler = RequestHandler {
         writes,
         stdin,
         tree: tree.clone(),
         watchdog: watchdog.clone(),
         terminal,
-        folder: begin.folder.clone(),
+        directory: begin.directory.clone(),
         environment: begin.launch.environment.clone(),
         listener,
         sink: sink.clone(),
     };
-    obedient.start();
+    handler.start();
 
     let status = tree.wait()?;
     let expiry = watchdog.expiry();
@@ -212,7 +212,7 @@ fn supervise(begin: &Begin, sink: &Arc<Sink>) -> io::Result<Ended> {
     pumps.wait();
     let out_of_memory = cgroup::was_out_of_memory(&begin.cgroups);
     if is_clear {
-        cgroup::Groups { folders: begin.cgroups.clone(), ..Default::default() }.clear();
+        cgroup::Cgroups { directories: begin.cgroups.clone(), ..Default::default() }.clear();
     }
     let ended = finish(begin, status, out_of_memory, expiry, sink)?;
     if let Some(outlet) = outlet {
@@ -223,7 +223,7 @@ fn supervise(begin: &Begin, sink: &Arc<Sink>) -> io::Result<Ended> {
 
 /// Spawns the launcher as the leader of a new process group. Also returns the terminal's master side, if the
 /// program has a terminal.
-fn start(begin: &Begin) -> io::Result<(Option<File>, Child)> {
+fn start(begin: &StartSpec) -> io::Result<(Option<File>, Child)> {
     let mut command = Command::new(OWN_PROGRAM);
     command.arg0("phalanx-launch").arg(LAUNCH).env_clear().stdin(Stdio::piped());
     let Some(size) = begin.terminal else {
@@ -269,7 +269,7 @@ impl Pumps {
                         busy.fetch_add(1, Ordering::SeqCst);
                         let bytes = &buffer[..length];
                         match &outlet {
-                            Some(outlet) => outlet.pass(stream, bytes, || sink.output(stream, bytes)),
+                            Some(outlet) => outlet.send(stream, bytes, || sink.output(stream, bytes)),
                             None => sink.output(stream, bytes),
                         }
                         in_step += length as u64;
@@ -294,7 +294,7 @@ impl Pumps {
     fn wait(self) {
         let mut open = self.started;
         while open > 0 {
-            match self.ended.recv_timeout(DRAIN) {
+            match self.ended.recv_timeout(DRAIN_TIMEOUT) {
                 Ok(()) => open -= 1,
                 Err(_) if self.busy.load(Ordering::SeqCst) > 0 => {}
                 Err(_) => return,
@@ -306,7 +306,7 @@ impl Pumps {
 /// Spawns the thread that writes the launcher's instructions and then the program's input, to standard input
 /// or the terminal. Returns the write queue if input is open.
 fn feed(
-    begin: &Begin,
+    begin: &StartSpec,
     mut input: ChildStdin,
     terminal: Option<&File>,
     stdin: &Arc<Stdin>,
@@ -335,7 +335,7 @@ fn feed(
             }
             sink.with(|state| {
                 stdin.taken(written.is_err());
-                state.tell(if written.is_ok() { &Told::StdinTaken } else { &Told::StdinLost });
+                state.send(if written.is_ok() { &Report::StdinTaken } else { &Report::StdinLost });
             });
         }
     });
@@ -343,7 +343,7 @@ fn feed(
 }
 
 fn finish(
-    begin: &Begin,
+    begin: &StartSpec,
     status: ExitStatus,
     out_of_memory: bool,
     expiry: Option<Expiry>,
@@ -361,11 +361,11 @@ fn finish(
     let ended = sink.with(|state| {
         let [stdout_bytes, stderr_bytes] = state.counts;
         let last_lines = std::mem::take(&mut state.tail).into_lines();
-        Ended { exit, stdout_bytes, stderr_bytes, last_lines, out_of_memory, told: state.told, expiry }
+        Ended { exit, stdout_bytes, stderr_bytes, last_lines, out_of_memory, sent: state.sent, expiry }
     });
     if begin.log_bytes_max > 0 {
         // On a full disk the exit status is missing from the log, but the task still receives it.
-        let _ = write_end(&begin.folder, &ended);
+        let _ = write_end(&begin.directory, &ended);
     }
     Ok(ended)
 }

@@ -18,9 +18,9 @@ use tokio::process::{Child, ChildStderr, Command};
 use super::class::Process;
 use super::deadlines::boot_time_ms;
 use super::policy::{Policy, PolicyError};
-use super::protocol::{Begin, Deadlines, Here, Order, Told, encode, take};
+use super::protocol::{Deadlines, Report, Request, StartSpec, SupervisorStatus, encode, take};
 use super::record::Record;
-use super::{folders, launch, supervision};
+use super::{launch, supervision, task_dir};
 use crate::timeout::milliseconds;
 
 /// The path of the current process's executable, valid even if the file was replaced or removed.
@@ -87,7 +87,7 @@ impl Supervisor {
 }
 
 /// The context of a task whose program is kept, used to check whether the task was asked to stop.
-pub(super) type Keeper = Arc<TaskContext<Process>>;
+pub(super) type KeptTask = Arc<TaskContext<Process>>;
 
 /// Returns a task's deadlines in the supervisor's format.
 pub(super) fn deadlines(cx: &TaskContext<Process>, timeout: Option<Duration>) -> Deadlines {
@@ -100,24 +100,28 @@ pub(super) fn deadlines(cx: &TaskContext<Process>, timeout: Option<Duration>) ->
 
 /// A handle to a running supervisor. Dropping it before the final report kills the program and its
 /// descendants. The exception is a kept program whose task was not asked to stop, which outlives the worker.
-pub(super) struct Supervised {
+pub(super) struct SupervisorHandle {
     /// The supervisor's process, if it is a child of this process.
     process: Option<Child>,
-    orders: Box<dyn AsyncWrite + Send + Unpin>,
-    told: Box<dyn AsyncRead + Send + Unpin>,
+    requests: Box<dyn AsyncWrite + Send + Unpin>,
+    reports: Box<dyn AsyncRead + Send + Unpin>,
     /// The program's output pipe, if the program is attached.
     output: Option<ChildStderr>,
     buffer: BytesMut,
-    folder: PathBuf,
+    directory: PathBuf,
     pid: Option<i32>,
-    is_over: bool,
-    holds_deadlines: bool,
-    keeper: Option<Keeper>,
+    is_finished: bool,
+    enforces_deadlines: bool,
+    kept_task: Option<KeptTask>,
 }
 
-impl Supervised {
+impl SupervisorHandle {
     /// Spawns a supervisor and sends it its instructions.
-    pub(super) async fn start(policy: &Policy, begin: Begin, keeper: Option<Keeper>) -> io::Result<Self> {
+    pub(super) async fn start(
+        policy: &Policy,
+        begin: StartSpec,
+        kept_task: Option<KeptTask>,
+    ) -> io::Result<Self> {
         // The supervisor may outlive the worker, so it must not inherit a stream that others wait on.
         let errors = if begin.is_attached { Stdio::piped() } else { Stdio::null() };
         let mut process = Command::new(policy.supervisor.program())
@@ -133,21 +137,21 @@ impl Supervised {
             .process_group(0)
             .spawn()?;
         let pipes = process.stdin.take().zip(process.stdout.take());
-        let (orders, told) = pipes.ok_or_else(|| io::Error::other("the new process has no pipes"))?;
-        let (folder, output) = (begin.folder.clone(), process.stderr.take());
+        let (requests, reports) = pipes.ok_or_else(|| io::Error::other("the new process has no pipes"))?;
+        let (directory, output) = (begin.directory.clone(), process.stderr.take());
         let mut supervised = Self {
             process: Some(process),
             output,
-            orders: Box::new(orders),
-            told: Box::new(told),
+            requests: Box::new(requests),
+            reports: Box::new(reports),
             buffer: BytesMut::new(),
-            folder,
+            directory,
             pid: None,
-            is_over: false,
-            holds_deadlines: false,
-            keeper,
+            is_finished: false,
+            enforces_deadlines: false,
+            kept_task,
         };
-        supervised.order(&Order::Begin(Box::new(begin))).await?;
+        supervised.send(&Request::Start(Box::new(begin))).await?;
         Ok(supervised)
     }
 
@@ -156,28 +160,31 @@ impl Supervised {
     /// # Errors
     ///
     /// Fails without side effects if no supervisor is listening or it does not report its status.
-    pub(super) async fn find(folder: &Path, keeper: Keeper) -> io::Result<(Self, Here)> {
-        let open_folder = std::fs::File::open(folder)?;
-        let stream = UnixStream::connect(folders::socket(&open_folder)).await?;
-        let (told, orders) = stream.into_split();
+    pub(super) async fn reconnect(
+        directory: &Path,
+        kept_task: KeptTask,
+    ) -> io::Result<(Self, SupervisorStatus)> {
+        let open_directory = std::fs::File::open(directory)?;
+        let stream = UnixStream::connect(task_dir::socket(&open_directory)).await?;
+        let (reports, requests) = stream.into_split();
         let mut supervised = Self {
             process: None,
             output: None,
-            orders: Box::new(orders),
-            told: Box::new(told),
+            requests: Box::new(requests),
+            reports: Box::new(reports),
             buffer: BytesMut::new(),
-            folder: folder.to_owned(),
+            directory: directory.to_owned(),
             pid: None,
             // Until the supervisor reports its status, dropping the handle must not kill anything.
-            is_over: true,
-            holds_deadlines: false,
-            keeper: Some(keeper),
+            is_finished: true,
+            enforces_deadlines: false,
+            kept_task: Some(kept_task),
         };
         match supervised.next().await? {
-            Told::Here(here) => {
-                (supervised.is_over, supervised.pid) = (false, Some(here.pid));
-                supervised.holds_deadlines = here.holds_deadlines;
-                Ok((supervised, here))
+            Report::Status(status) => {
+                (supervised.is_finished, supervised.pid) = (false, Some(status.pid));
+                supervised.enforces_deadlines = status.enforces_deadlines;
+                Ok((supervised, status))
             }
             _ => Err(io::ErrorKind::InvalidData.into()),
         }
@@ -190,9 +197,9 @@ impl Supervised {
 
     /// Sends a request. The supervisor reads it immediately, whatever its program is doing. Not cancellation
     /// safe: if the future is dropped, drop the handle too.
-    pub(super) async fn order(&mut self, request: &Order) -> io::Result<()> {
+    pub(super) async fn send(&mut self, request: &Request) -> io::Result<()> {
         let frame = encode(request)?;
-        self.orders.write_all(&frame).await
+        self.requests.write_all(&frame).await
     }
 
     /// Returns the supervisor's next report. Cancellation safe.
@@ -200,19 +207,19 @@ impl Supervised {
     /// # Errors
     ///
     /// Fails if the supervisor exits without a final report.
-    pub(super) async fn next(&mut self) -> io::Result<Told> {
+    pub(super) async fn next(&mut self) -> io::Result<Report> {
         loop {
-            if let Some(told) = take(&mut self.buffer)? {
-                match told {
-                    Told::Started { pid, holds_deadlines } => {
-                        (self.pid, self.holds_deadlines) = (Some(pid), holds_deadlines)
+            if let Some(report) = take(&mut self.buffer)? {
+                match report {
+                    Report::Started { pid, enforces_deadlines } => {
+                        (self.pid, self.enforces_deadlines) = (Some(pid), enforces_deadlines)
                     }
-                    Told::Ended(_) | Told::Failed(_) => self.is_over = true,
+                    Report::Ended(_) | Report::Failed(_) => self.is_finished = true,
                     _ => {}
                 }
-                return Ok(told);
+                return Ok(report);
             }
-            if self.told.read_buf(&mut self.buffer).await? == 0 {
+            if self.reports.read_buf(&mut self.buffer).await? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
         }
@@ -221,40 +228,40 @@ impl Supervised {
     /// Sends the task's current lease and stop grace period.
     pub(super) async fn update_deadlines(&mut self, cx: &TaskContext<Process>) {
         let Deadlines { lease_ms, grace_ms, .. } = deadlines(cx, None);
-        self.order_deadlines(&Order::Update { lease_ms, grace_ms }).await;
+        self.send_deadline_request(&Request::Update { lease_ms, grace_ms }).await;
     }
 
     /// Announces that the worker is stopping the program.
     pub(super) async fn note_stopping(&mut self) {
-        self.order_deadlines(&Order::Stopping).await;
+        self.send_deadline_request(&Request::Stopping).await;
     }
 
     /// Sends a deadline request if the supervisor supports it. An older supervisor would treat an undecodable
     /// request as the worker's exit.
-    async fn order_deadlines(&mut self, order: &Order) {
-        if self.holds_deadlines {
+    async fn send_deadline_request(&mut self, request: &Request) {
+        if self.enforces_deadlines {
             // This fails only if the supervisor is gone.
-            let _ = self.order(order).await;
+            let _ = self.send(request).await;
         }
     }
 
     /// Returns whether the program outlives the worker's process.
     pub(super) fn is_kept(&self) -> bool {
-        self.keeper.is_some()
+        self.kept_task.is_some()
     }
 
     /// Stops keeping the program, so that it is killed when the worker's process exits.
-    pub(super) async fn let_die(&mut self) {
-        if self.keeper.take().is_some() {
+    pub(super) async fn stop_keeping(&mut self) {
+        if self.kept_task.take().is_some() {
             // This fails only if the supervisor is gone.
-            let _ = self.order(&Order::LetDie).await;
+            let _ = self.send(&Request::StopKeeping).await;
         }
     }
 
     /// Ensures that dropping the handle kills the program even if it is kept. Used when the task ends before
     /// its program.
     pub(super) fn abandon(&mut self) {
-        self.keeper = None;
+        self.kept_task = None;
     }
 
     /// Waits for the supervisor to exit after its final report.
@@ -262,29 +269,29 @@ impl Supervised {
         match &mut self.process {
             Some(process) => _ = process.wait().await,
             // A supervisor that is not a child of this process has exited when its stream closes.
-            None => while self.told.read_buf(&mut self.buffer).await.is_ok_and(|read| read > 0) {},
+            None => while self.reports.read_buf(&mut self.buffer).await.is_ok_and(|read| read > 0) {},
         }
     }
 
     /// Kills the program's process group after the supervisor has died. The program itself died with the
     /// supervisor, but its children did not.
     pub(super) fn kill_group(&mut self) {
-        self.is_over = true;
+        self.is_finished = true;
         if let Some(pid) = self.pid.and_then(Pid::from_raw) {
             let _ = kill_process_group(pid, Signal::KILL);
         }
     }
 }
 
-impl Drop for Supervised {
+impl Drop for SupervisorHandle {
     fn drop(&mut self) {
-        let is_kept = self.keeper.as_ref().is_some_and(|cx| !cx.is_told_to_stop());
-        if !self.is_over && !is_kept {
+        let is_kept = self.kept_task.as_ref().is_some_and(|cx| !cx.is_stop_requested());
+        if !self.is_finished && !is_kept {
             // The supervisor checks this marker when its input closes a moment later, to distinguish a
             // dropped task from a dead worker.
-            folders::abandon(&self.folder);
+            task_dir::abandon(&self.directory);
             // The task has ended and must not be resumed.
-            Record::remove(&self.folder);
+            Record::remove(&self.directory);
         }
     }
 }

@@ -25,12 +25,12 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(5);
 #[derive(Debug)]
 pub(super) struct Tree {
     leader: Pid,
-    has_been_waited_for: Mutex<bool>,
+    is_reaped: Mutex<bool>,
 }
 
 impl Tree {
     pub(super) fn new(leader: Pid) -> Self {
-        Self { leader, has_been_waited_for: Mutex::new(false) }
+        Self { leader, is_reaped: Mutex::new(false) }
     }
 
     /// Returns the leader's process ID, which is also the group's ID.
@@ -40,7 +40,7 @@ impl Tree {
 
     /// Sends a signal to the process group. Does nothing once the leader has been reaped.
     pub(super) fn signal(&self, signal: Signal) {
-        let gone = self.has_been_waited_for.lock().unwrap_or_else(PoisonError::into_inner);
+        let gone = self.is_reaped.lock().unwrap_or_else(PoisonError::into_inner);
         if !*gone {
             // A launcher with a terminal does not lead a group at first. If the group is empty, the exit is
             // imminent.
@@ -52,7 +52,7 @@ impl Tree {
 
     /// Kills the process group, and also the leader in case it has joined another group.
     pub(super) fn kill(&self) {
-        let gone = self.has_been_waited_for.lock().unwrap_or_else(PoisonError::into_inner);
+        let gone = self.is_reaped.lock().unwrap_or_else(PoisonError::into_inner);
         if !*gone {
             let _ = kill_process_group(self.leader, Signal::KILL);
             let _ = kill_process(self.leader, Signal::KILL);
@@ -65,7 +65,7 @@ impl Tree {
         let peek = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
         loop {
             retry_on_intr(|| waitid(WaitId::All, peek))?;
-            let mut gone = self.has_been_waited_for.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut gone = self.is_reaped.lock().unwrap_or_else(PoisonError::into_inner);
             if waitid(WaitId::Pid(self.leader), peek | WaitIdOptions::NOHANG)?.is_some() {
                 let _ = kill_process_group(self.leader, Signal::KILL);
             }

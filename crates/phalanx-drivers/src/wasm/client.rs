@@ -50,7 +50,7 @@ impl WasmClient {
         let task = self.worker.start::<Wasm>(WasmWork::Push(module.announced.clone())).await?;
         // If the worker rejects the bytes, the task's result carries the reason.
         let (_, output) = tokio::join!(task.send_bytes(module.bytes.clone()), task.output());
-        match output.map_err(of_task)? {
+        match output.map_err(to_call_error)? {
             WasmOutput::Pushed(version) => Ok(version),
             WasmOutput::Returned(_) => Err(UNEXPECTED),
         }
@@ -180,7 +180,7 @@ impl WasmTask {
 }
 
 /// Converts a push task's error into a call error, because a push behaves like a single call.
-fn of_task(error: TaskError<WasmError>) -> WasmCallError {
+fn to_call_error(error: TaskError<WasmError>) -> WasmCallError {
     match error {
         TaskError::Failed(error) => CallError::Failed(error),
         TaskError::Stopped | TaskError::Killed => CallError::Aborted(Reason::Cancelled),

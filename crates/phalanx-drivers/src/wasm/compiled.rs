@@ -8,8 +8,8 @@ use wasmtime::{ExternType, InstancePre, Module, ValType};
 use super::class::{Announced, VersionInfo};
 use super::error::WasmError;
 use super::guest::{ALLOCATE, Guest, INITIALIZE, MEMORY};
-use super::machine::Machine;
 use super::names::shown;
+use super::runtime::WasmRuntime;
 
 /// A compiled module version, ready to be instantiated.
 pub(super) struct Compiled {
@@ -28,7 +28,7 @@ impl std::fmt::Debug for Compiled {
 impl Compiled {
     /// Verifies `source` against the announced length and hash, then compiles it. Blocks.
     pub(super) fn new(
-        machine: &Machine,
+        machine: &WasmRuntime,
         announced: Announced,
         signer: &str,
         source: &[u8],
@@ -48,13 +48,13 @@ impl Compiled {
 
     /// Checks that the module exports `name` as a function with the entry point signature.
     pub(super) fn check_function(&self, name: &str) -> Result<(), WasmError> {
-        let Some(ExternType::Func(of)) = self.instance.module().get_export(name) else {
+        let Some(ExternType::Func(export)) = self.instance.module().get_export(name) else {
             return Err(WasmError::NoSuchFunction);
         };
-        let (parameters, results): (Vec<_>, Vec<_>) = (of.params().collect(), of.results().collect());
+        let (parameters, results): (Vec<_>, Vec<_>) = (export.params().collect(), export.results().collect());
         match (parameters.as_slice(), results.as_slice()) {
             ([ValType::I32, ValType::I32], [ValType::I64]) => Ok(()),
-            _ => Err(WasmError::WrongSignature { found: shown(&described(&parameters, &results)) }),
+            _ => Err(WasmError::WrongSignature { found: shown(&format_signature(&parameters, &results)) }),
         }
     }
 
@@ -79,7 +79,7 @@ impl Compiled {
     }
 }
 
-fn described(parameters: &[ValType], results: &[ValType]) -> String {
+fn format_signature(parameters: &[ValType], results: &[ValType]) -> String {
     let list = |types: &[ValType]| types.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
     format!("({}) -> {}", list(parameters), if results.is_empty() { "()".to_owned() } else { list(results) })
 }
@@ -90,17 +90,20 @@ fn check_exports(module: &Module) -> Result<(), WasmError> {
     if !matches!(module.get_export(MEMORY), Some(ExternType::Memory(_))) {
         return missing("a memory as `memory`");
     }
-    let is = |name: &str, parameters: &[&str], results: &[&str]| match module.get_export(name) {
-        Some(ExternType::Func(of)) => {
-            of.params().map(|of| of.to_string()).eq(parameters.iter().map(ToString::to_string))
-                && of.results().map(|of| of.to_string()).eq(results.iter().map(ToString::to_string))
+    let has_function = |name: &str, parameters: &[&str], results: &[&str]| match module.get_export(name) {
+        Some(ExternType::Func(export)) => {
+            export.params().map(|export| export.to_string()).eq(parameters.iter().map(ToString::to_string))
+                && export
+                    .results()
+                    .map(|export| export.to_string())
+                    .eq(results.iter().map(ToString::to_string))
         }
         _ => false,
     };
-    if !is(ALLOCATE, &["i32"], &["i32"]) {
+    if !has_function(ALLOCATE, &["i32"], &["i32"]) {
         return missing("a function `phalanx_alloc` of type (i32) -> i32");
     }
-    if module.get_export(INITIALIZE).is_some() && !is(INITIALIZE, &[], &[]) {
+    if module.get_export(INITIALIZE).is_some() && !has_function(INITIALIZE, &[], &[]) {
         return missing("`_initialize` as a function with no parameters and no results");
     }
     Ok(())

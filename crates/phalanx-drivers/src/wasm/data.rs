@@ -73,7 +73,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_a_map_that_keeps_its_bounds(
+        fn data_behaves_like_a_bounded_map(
             actions in prop::collection::vec((0_u8..6, prop::option::of(0_usize..12)), 0..80),
         ) {
             let (data, bounds) = (Data::default(), Bounds { bytes_max: 24, keys_max: 4 });

@@ -9,13 +9,13 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 use wasmtime::{AsContextMut, Memory, ResourceLimiter, StoreContextMut};
 
-use super::ask::Ask;
 use super::class::Announced;
 use super::data::Data;
 use super::error::WasmError;
 use super::policy::WasmLimits;
-use super::stop::{Stop, Why};
-use super::ticker::Ticking;
+use super::request::GuestRequest;
+use super::stop::{Stop, StopReason};
+use super::ticker::TickGuard;
 
 /// The name of the memory that every guest must export.
 pub(super) const MEMORY: &str = "memory";
@@ -33,13 +33,13 @@ pub(super) struct Guest {
     pub(super) module: String,
     pub(super) version: String,
     pub(super) data: Arc<Data>,
-    pub(super) task: Option<mpsc::Sender<Ask>>,
+    pub(super) task: Option<mpsc::Sender<GuestRequest>>,
     /// The command that the guest received most recently and can still read.
     pub(super) command: Option<Bytes>,
     events: Budget,
     lines: Budget,
     stop: Stop,
-    ticking: Ticking,
+    ticking: TickGuard,
     turn_end: u64,
 }
 
@@ -91,18 +91,18 @@ struct Budget {
     per_second: u32,
     left: u32,
     /// The tick at which the budget is refilled.
-    again: u64,
+    refill_at: u64,
 }
 
 impl Budget {
     fn new(per_second: u32) -> Self {
-        Self { per_second, left: per_second, again: 0 }
+        Self { per_second, left: per_second, refill_at: 0 }
     }
 
     /// Consumes one unit. Returns the remaining count, or `None` if the budget is exhausted.
-    fn take(&mut self, ticking: &Ticking) -> Option<u32> {
-        if ticking.now() >= self.again {
-            (self.left, self.again) = (self.per_second, ticking.after(Duration::from_secs(1)));
+    fn take(&mut self, ticking: &TickGuard) -> Option<u32> {
+        if ticking.now() >= self.refill_at {
+            (self.left, self.refill_at) = (self.per_second, ticking.after(Duration::from_secs(1)));
         }
         self.left = self.left.checked_sub(1)?;
         Some(self.left)
@@ -114,9 +114,9 @@ impl Guest {
         limits: WasmLimits,
         announced: &Announced,
         data: Arc<Data>,
-        task: Option<mpsc::Sender<Ask>>,
+        task: Option<mpsc::Sender<GuestRequest>>,
         stop: Stop,
-        ticking: Ticking,
+        ticking: TickGuard,
     ) -> Self {
         Self {
             limits,
@@ -149,9 +149,9 @@ impl Guest {
             let time_ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
             Err(WasmError::TimedOut { time_ms })
         };
-        match self.stop.why() {
-            Some(Why::Stopped) => Err(WasmError::Stopped),
-            Some(Why::TimedOut) => timed_out(self.limits.task_time),
+        match self.stop.reason() {
+            Some(StopReason::Stopped) => Err(WasmError::Stopped),
+            Some(StopReason::TimedOut) => timed_out(self.limits.task_time),
             None if self.ticking.now() >= self.turn_end => timed_out(self.limits.turn_time),
             None => Ok(()),
         }
@@ -194,7 +194,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_later_there_is_as_much_again() {
+    fn budget_refills_after_one_second() {
         let ticker = Ticker::start(wasmtime::Engine::default()).unwrap();
         let ticking = ticker.begin();
         let mut budget = Budget::new(3);

@@ -11,12 +11,12 @@ use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
 use wasmtime::{AsContextMut, Caller, Linker, Memory};
 
-use super::ask::{Ask, Waited};
 use super::data::Bounds;
 use super::error::{TEXT_BYTES_MAX, WasmError};
 use super::guest::{Guest, MEMORY, begin_turn, no_memory, read, write};
 use super::names::shortened;
 use super::policy::Grant;
+use super::request::{GuestRequest, WaitOutcome};
 
 /// The import module name of the host functions.
 pub(super) const MODULE: &str = "phalanx";
@@ -35,7 +35,7 @@ const STOPPING: i32 = -5;
 type Host<'a> = Caller<'a, Guest>;
 
 /// Links the granted host functions and returns their names.
-pub(super) fn offer(
+pub(super) fn link(
     linker: &mut Linker<Guest>,
     grants: &BTreeSet<Grant>,
 ) -> wasmtime::Result<BTreeSet<&'static str>> {
@@ -72,15 +72,21 @@ fn memory(host: &mut Host<'_>) -> wasmtime::Result<Memory> {
     host.get_export(MEMORY).and_then(wasmtime::Extern::into_memory).ok_or_else(no_memory)
 }
 
-fn taken(host: &mut Host<'_>, what: &str, at: u32, length: u32) -> wasmtime::Result<Bytes> {
+fn copy_from_guest(host: &mut Host<'_>, what: &str, at: u32, length: u32) -> wasmtime::Result<Bytes> {
     let memory = memory(host)?;
     read(memory, &*host, what, at, length)
 }
 
 /// Copies as much of `bytes` as fits into the guest's buffer, and returns the full length.
-fn given(host: &mut Host<'_>, what: &str, at: u32, room: u32, bytes: &Bytes) -> wasmtime::Result<i32> {
+fn copy_to_guest(
+    host: &mut Host<'_>,
+    what: &str,
+    at: u32,
+    capacity: u32,
+    bytes: &Bytes,
+) -> wasmtime::Result<i32> {
     let memory = memory(host)?;
-    let length = bytes.len().min(room as usize);
+    let length = bytes.len().min(capacity as usize);
     write(memory, host, what, at, &bytes[..length])?;
     // All values are smaller than 1 MiB, so this always fits.
     Ok(i32::try_from(bytes.len()).unwrap_or(i32::MAX))
@@ -91,13 +97,13 @@ fn is_too_large(host: &Host<'_>, length: u32) -> bool {
 }
 
 fn fail(mut host: Host<'_>, at: u32, length: u32) -> wasmtime::Result<()> {
-    let room = u32::try_from(host.data().limits.output_bytes_max).unwrap_or(u32::MAX);
-    let said = taken(&mut host, "failure", at, length.min(room))?;
-    Err(wasmtime::Error::new(WasmError::Failed(said)))
+    let capacity = u32::try_from(host.data().limits.output_bytes_max).unwrap_or(u32::MAX);
+    let message = copy_from_guest(&mut host, "failure", at, length.min(capacity))?;
+    Err(wasmtime::Error::new(WasmError::Failed(message)))
 }
 
 fn log(mut host: Host<'_>, level: u32, at: u32, length: u32) -> wasmtime::Result<()> {
-    let line = taken(&mut host, "log", at, length.min(4 * TEXT_BYTES_MAX as u32))?;
+    let line = copy_from_guest(&mut host, "log", at, length.min(4 * TEXT_BYTES_MAX as u32))?;
     let guest = host.data_mut();
     let Some(left) = guest.take_line() else { return Ok(()) };
     let text = String::from_utf8_lossy(&line);
@@ -121,18 +127,18 @@ fn log(mut host: Host<'_>, level: u32, at: u32, length: u32) -> wasmtime::Result
 }
 
 /// Sends a request to the guest's task and blocks for the reply. Ends the guest if the task is gone.
-fn ask<T>(
+fn request_from_task<T>(
     host: &Host<'_>,
-    task: &mpsc::Sender<Ask>,
-    make_request: impl FnOnce(oneshot::Sender<T>) -> Ask,
+    task: &mpsc::Sender<GuestRequest>,
+    make_request: impl FnOnce(oneshot::Sender<T>) -> GuestRequest,
 ) -> wasmtime::Result<T> {
-    let (sender, answer) = oneshot::channel();
-    let answer = match task.blocking_send(make_request(sender)) {
-        Ok(()) => answer.blocking_recv().ok(),
+    let (sender, response) = oneshot::channel();
+    let response = match task.blocking_send(make_request(sender)) {
+        Ok(()) => response.blocking_recv().ok(),
         Err(_) => None,
     };
-    answer.ok_or_else(|| match host.data().check() {
-        Err(why) => wasmtime::Error::new(why),
+    response.ok_or_else(|| match host.data().check() {
+        Err(error) => wasmtime::Error::new(error),
         Ok(()) => wasmtime::Error::new(WasmError::Stopped),
     })
 }
@@ -142,11 +148,11 @@ fn emit(mut host: Host<'_>, at: u32, length: u32) -> wasmtime::Result<i32> {
     if is_too_large(&host, length) {
         return Ok(TOO_LARGE);
     }
-    let event = taken(&mut host, "event", at, length)?;
+    let event = copy_from_guest(&mut host, "event", at, length)?;
     if host.data_mut().take_event().is_none() {
         return Ok(FULL);
     }
-    let is_sent = ask(&host, &task, |answer| Ask::Emit(event, answer))?;
+    let is_sent = request_from_task(&host, &task, |sender| GuestRequest::Emit(event, sender))?;
     Ok(if is_sent { 0 } else { STOPPING })
 }
 
@@ -154,22 +160,22 @@ fn command_wait(mut host: Host<'_>, time_ms: u32) -> wasmtime::Result<i32> {
     let Some(task) = host.data().task.clone() else { return Ok(NO_TASK) };
     host.data_mut().command = None;
     let time = Duration::from_millis(time_ms.into());
-    let waited = ask(&host, &task, |answer| Ask::Wait(time, answer))?;
+    let outcome = request_from_task(&host, &task, |sender| GuestRequest::Wait(time, sender))?;
     begin_turn(host.as_context_mut())?;
-    Ok(match waited {
-        Waited::Command(command) => {
+    Ok(match outcome {
+        WaitOutcome::Command(command) => {
             let length = i32::try_from(command.len()).unwrap_or(i32::MAX);
             host.data_mut().command = Some(command);
             length
         }
-        Waited::Nothing => NONE,
-        Waited::Stopping => STOPPING,
+        WaitOutcome::TimedOut => NONE,
+        WaitOutcome::Stopping => STOPPING,
     })
 }
 
-fn command_read(mut host: Host<'_>, at: u32, room: u32) -> wasmtime::Result<i32> {
+fn command_read(mut host: Host<'_>, at: u32, capacity: u32) -> wasmtime::Result<i32> {
     let Some(command) = host.data().command.clone() else { return Ok(NONE) };
-    given(&mut host, "command", at, room, &command)
+    copy_to_guest(&mut host, "command", at, capacity, &command)
 }
 
 fn command_reply(mut host: Host<'_>, at: u32, length: u32) -> wasmtime::Result<i32> {
@@ -177,8 +183,8 @@ fn command_reply(mut host: Host<'_>, at: u32, length: u32) -> wasmtime::Result<i
     if is_too_large(&host, length) {
         return Ok(TOO_LARGE);
     }
-    let reply = taken(&mut host, "reply", at, length)?;
-    let is_sent = ask(&host, &task, |answer| Ask::Reply(reply, answer))?;
+    let reply = copy_from_guest(&mut host, "reply", at, length)?;
+    let is_sent = request_from_task(&host, &task, |sender| GuestRequest::Reply(reply, sender))?;
     Ok(if is_sent { 0 } else { NONE })
 }
 
@@ -187,13 +193,19 @@ fn key(host: &mut Host<'_>, at: u32, length: u32) -> wasmtime::Result<Option<Byt
     if length as usize > host.data().limits.data_bytes_max {
         return Ok(None);
     }
-    taken(host, "key", at, length).map(Some)
+    copy_from_guest(host, "key", at, length).map(Some)
 }
 
-fn kv_read(mut host: Host<'_>, key_at: u32, key_length: u32, at: u32, room: u32) -> wasmtime::Result<i32> {
+fn kv_read(
+    mut host: Host<'_>,
+    key_at: u32,
+    key_length: u32,
+    at: u32,
+    capacity: u32,
+) -> wasmtime::Result<i32> {
     let Some(key) = key(&mut host, key_at, key_length)? else { return Ok(NONE) };
     let Some(value) = host.data().data.read(&key) else { return Ok(NONE) };
-    given(&mut host, "value", at, room, &value)
+    copy_to_guest(&mut host, "value", at, capacity, &value)
 }
 
 fn kv_write(mut host: Host<'_>, key_at: u32, key_length: u32, at: u32, length: u32) -> wasmtime::Result<i32> {
@@ -202,7 +214,7 @@ fn kv_write(mut host: Host<'_>, key_at: u32, key_length: u32, at: u32, length: u
     if length as usize > limits.data_bytes_max {
         return Ok(TOO_LARGE);
     }
-    let value = taken(&mut host, "value", at, length)?;
+    let value = copy_from_guest(&mut host, "value", at, length)?;
     let bounds = Bounds { bytes_max: limits.data_bytes_max, keys_max: limits.data_keys_max };
     Ok(host.data().data.write(bounds, key.to_vec(), value).map_or(FULL, |()| 0))
 }

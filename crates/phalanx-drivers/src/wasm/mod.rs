@@ -9,22 +9,22 @@
 //! Its memory, tables, time, fuel and output are all limited. The worker verifies the signature and then
 //! compiles the module itself. It never loads code that a peer has compiled.
 
-mod ask;
 mod catalogue;
 mod class;
 mod client;
 mod compiled;
 mod data;
+mod directory;
 mod error;
 mod execution;
-mod folder;
 mod guest;
 mod host;
-mod machine;
+mod invoke;
 mod names;
 mod policy;
-mod pushing;
-mod running;
+mod push;
+mod request;
+mod runtime;
 mod server;
 mod signing;
 mod stop;

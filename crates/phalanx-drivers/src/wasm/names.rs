@@ -8,7 +8,7 @@ use super::error::WasmError;
 pub const NAME_BYTES_MAX: usize = 64;
 
 /// The separator between module and version in a file name. It cannot occur in either.
-pub(super) const BETWEEN: char = '@';
+pub(super) const SEPARATOR: char = '@';
 
 fn is_plain(name: &str) -> bool {
     let is_letter = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_plain() {
+    fn only_simple_names_are_accepted() {
         for name in ["a", "0", "greet", "1.2.3", "2026-11-22+a1", "a_b", &"n".repeat(64)] {
             assert_eq!(check(name, name), Ok(()), "{name}");
         }

@@ -10,7 +10,7 @@ use phalanx_jobs::wire::PAYLOAD_BYTES_MAX;
 use super::class::Announced;
 use super::error::WasmError;
 use super::names::{self, NAME_BYTES_MAX};
-use super::signing::{SignerKey, unknown, verify};
+use super::signing::{SignerKey, unknown_key_error, verify};
 
 /// The maximum number of signing keys in a policy. Needing more suggests that a shared key should be used.
 pub const SIGNERS_MAX: usize = 64;
@@ -157,7 +157,7 @@ pub enum WasmPolicyError {
 /// [`WasmPolicy::in_memory`] or [`WasmPolicy::kept_in`], which allow nothing.
 #[derive(Debug, Clone)]
 pub struct WasmPolicy {
-    pub(super) folder: Option<PathBuf>,
+    pub(super) directory: Option<PathBuf>,
     pub(super) limits: WasmLimits,
     pub(super) grants: BTreeSet<Grant>,
     signers: BTreeMap<SignerKey, String>,
@@ -168,7 +168,7 @@ impl WasmPolicy {
     #[must_use]
     pub fn in_memory() -> Self {
         Self {
-            folder: None,
+            directory: None,
             limits: WasmLimits::default(),
             grants: BTreeSet::new(),
             signers: BTreeMap::new(),
@@ -179,7 +179,7 @@ impl WasmPolicy {
     /// They are verified and compiled again at each start.
     #[must_use]
     pub fn kept_in(folder: impl Into<PathBuf>) -> Self {
-        Self { folder: Some(folder.into()), ..Self::in_memory() }
+        Self { directory: Some(folder.into()), ..Self::in_memory() }
     }
 
     /// Accepts modules signed with this key. `name` identifies the signer in listings.
@@ -217,7 +217,7 @@ impl WasmPolicy {
     /// not the module's bytes.
     pub(super) fn admit(&self, announced: &Announced) -> Result<&str, WasmError> {
         let signature = announced.signature.as_ref().ok_or(WasmError::NotSigned)?;
-        let signer = self.signers.get(&signature.key).ok_or_else(|| unknown(&signature.key))?;
+        let signer = self.signers.get(&signature.key).ok_or_else(|| unknown_key_error(&signature.key))?;
         verify(announced, signature)?;
         names::check(&announced.module, &announced.version)?;
         let bytes_max = self.limits.module_bytes_max;
@@ -234,7 +234,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_is_admitted_but_what_a_known_key_has_signed() {
+    fn only_modules_signed_by_known_key_are_admitted() {
         let (known, unknown) = (Signer::from_seed(&[1; 32]), Signer::from_seed(&[2; 32]));
         let limits = WasmLimits { module_bytes_max: 8, ..WasmLimits::default() };
         let policy = WasmPolicy::in_memory().allow_signer("build", known.key()).limits(limits);
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_policy_without_a_signer_is_refused() {
+    fn invalid_signers_are_rejected() {
         assert_eq!(WasmPolicy::in_memory().check(), Err(WasmPolicyError::NoSigner));
         let key = Signer::from_seed(&[1; 32]).key();
         let long = WasmPolicy::in_memory().allow_signer(&"n".repeat(65), key);

@@ -7,10 +7,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::class::{Wasm, WasmOutput, WasmReply, WasmRequest, WasmWork};
 use super::error::WasmError;
-use super::machine::Machine;
 use super::policy::{WasmPolicy, WasmPolicyError};
+use super::runtime::WasmRuntime;
 use super::store::Store;
-use super::{pushing, running};
+use super::{invoke, push};
 use crate::explain::explained;
 
 /// The worker-side handler for WebAssembly modules, which allows only what its policy permits. Register it
@@ -19,7 +19,7 @@ use crate::explain::explained;
 #[derive(Debug)]
 pub struct WasmHost {
     policy: WasmPolicy,
-    machine: Arc<Machine>,
+    machine: Arc<WasmRuntime>,
     store: Arc<Store>,
     pushes: Arc<Semaphore>,
     compiles: Arc<Semaphore>,
@@ -38,7 +38,7 @@ impl WasmHost {
     pub fn open(policy: WasmPolicy) -> Result<Self, WasmPolicyError> {
         policy.check()?;
         let limits = policy.limits;
-        let machine = Machine::new(limits, &policy.grants)?;
+        let machine = WasmRuntime::new(limits, &policy.grants)?;
         let store = Arc::new(Store::open(&policy, &machine)?);
         let permits = |count: usize| Arc::new(Semaphore::new(count.min(Semaphore::MAX_PERMITS)));
         Ok(Self {
@@ -56,7 +56,7 @@ impl WasmHost {
         &self.policy
     }
 
-    pub(super) fn machine(&self) -> &Arc<Machine> {
+    pub(super) fn machine(&self) -> &Arc<WasmRuntime> {
         &self.machine
     }
 
@@ -85,18 +85,18 @@ impl WasmHost {
         match work {
             WasmWork::Push(announced) => {
                 let _permit = permit(&self.pushes, limits.pushes_max)?;
-                pushing::push(self, cx, announced).await.map(WasmOutput::Pushed)
+                push::push(self, cx, announced).await.map(WasmOutput::Pushed)
             }
             WasmWork::Run { entry, input } => {
                 let permit = permit(&self.tasks, limits.tasks_max)?;
-                running::run(self, cx, permit, &entry, input).await.map(WasmOutput::Returned)
+                invoke::run(self, cx, permit, &entry, input).await.map(WasmOutput::Returned)
             }
         }
     }
 }
 
-fn permit(of: &Arc<Semaphore>, running_max: usize) -> Result<OwnedSemaphorePermit, WasmError> {
-    of.clone().try_acquire_owned().map_err(|_| WasmError::Busy { running_max: running_max as u64 })
+fn permit(semaphore: &Arc<Semaphore>, running_max: usize) -> Result<OwnedSemaphorePermit, WasmError> {
+    semaphore.clone().try_acquire_owned().map_err(|_| WasmError::Busy { running_max: running_max as u64 })
 }
 
 impl JobHandler<Wasm> for WasmHost {
@@ -105,7 +105,7 @@ impl JobHandler<Wasm> for WasmHost {
             WasmRequest::List => Ok(WasmReply::Modules(self.store.list())),
             WasmRequest::Call { entry, input } => {
                 let permit = permit(&self.calls, self.policy.limits.calls_max)?;
-                running::call(self, &cx, permit, &entry, input).await.map(WasmReply::Returned)
+                invoke::call(self, &cx, permit, &entry, input).await.map(WasmReply::Returned)
             }
             WasmRequest::Switch { module, version } => {
                 let change = move |store: &Store| {

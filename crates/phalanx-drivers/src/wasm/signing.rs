@@ -177,7 +177,7 @@ pub(super) fn verify(announced: &Announced, signature: &ModuleSignature) -> Resu
 }
 
 /// Returns the error for a signing key that the policy does not allow.
-pub(super) fn unknown(key: &SignerKey) -> WasmError {
+pub(super) fn unknown_key_error(key: &SignerKey) -> WasmError {
     let mut text = String::new();
     // Writing to a string cannot fail.
     let _ = write!(text, "{key}");
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_signature_is_good_for_one_content_under_one_name() {
+    fn signature_covers_content_name_and_version() {
         let announced = signed("greet", "1", b"bytes");
         assert_eq!(check(&announced), Ok(()));
         let changes: [fn(&mut Announced); 7] = [
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_read_as_they_are_shown() {
+    fn keys_parse_from_hex_and_pkcs8() {
         let key = Signer::from_seed(&[1; 32]).key();
         assert_eq!(key.to_string().parse(), Ok(key));
         for text in ["", "00", "zz", &"0".repeat(63), &"+0".repeat(32), &"ä".repeat(32)] {
@@ -236,7 +236,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn two_that_differ_are_never_signed_alike(
+        fn distinct_metadata_gives_distinct_messages(
             one in ("[a-c]{1,4}", "[a-c]{1,4}", 0_u8..2, 0_u64..2),
             other in ("[a-c]{1,4}", "[a-c]{1,4}", 0_u8..2, 0_u64..2),
         ) {

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
-const GO_ON: u8 = 0;
+const RUNNING: u8 = 0;
 const STOPPED: u8 = 1;
 const TIMED_OUT: u8 = 2;
 
 /// The reason why a guest is stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Why {
+pub(super) enum StopReason {
     /// No caller is waiting for the guest any more.
     Stopped,
     /// The task's total time limit has expired.
@@ -21,20 +21,20 @@ pub(super) enum Why {
 pub(super) struct Stop(Arc<AtomicU8>);
 
 impl Stop {
-    pub(super) fn why(&self) -> Option<Why> {
+    pub(super) fn reason(&self) -> Option<StopReason> {
         match self.0.load(Ordering::Relaxed) {
-            GO_ON => None,
-            STOPPED => Some(Why::Stopped),
-            _ => Some(Why::TimedOut),
+            RUNNING => None,
+            STOPPED => Some(StopReason::Stopped),
+            _ => Some(StopReason::TimedOut),
         }
     }
 }
 
 /// A guard held by the caller that waits for a guest. Dropping it stops the guest.
 #[derive(Debug, Default)]
-pub(super) struct Waiting(Stop);
+pub(super) struct StopGuard(Stop);
 
-impl Waiting {
+impl StopGuard {
     pub(super) fn stop(&self) -> Stop {
         self.0.clone()
     }
@@ -45,9 +45,9 @@ impl Waiting {
     }
 }
 
-impl Drop for Waiting {
+impl Drop for StopGuard {
     fn drop(&mut self) {
         // Keep a reason that was set earlier.
-        let _ = self.0.0.compare_exchange(GO_ON, STOPPED, Ordering::Relaxed, Ordering::Relaxed);
+        let _ = self.0.0.compare_exchange(RUNNING, STOPPED, Ordering::Relaxed, Ordering::Relaxed);
     }
 }

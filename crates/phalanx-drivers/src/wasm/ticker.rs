@@ -29,7 +29,7 @@ struct Shared {
 #[derive(Debug, Default)]
 struct State {
     running: u64,
-    is_over: bool,
+    is_closed: bool,
 }
 
 impl Ticker {
@@ -48,15 +48,15 @@ impl Ticker {
     }
 
     /// Keeps the ticker running until the returned guard is dropped.
-    pub(super) fn begin(&self) -> Ticking {
+    pub(super) fn begin(&self) -> TickGuard {
         self.0.change(|state| state.running += 1);
-        Ticking(self.0.clone())
+        TickGuard(self.0.clone())
     }
 }
 
 impl Drop for Ticker {
     fn drop(&mut self) {
-        self.0.change(|state| state.is_over = true);
+        self.0.change(|state| state.is_closed = true);
     }
 }
 
@@ -69,7 +69,7 @@ impl Shared {
     /// Waits until a guest is running. Returns `false` once the ticker is dropped and no guest is left.
     fn wait(&self) -> bool {
         let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        let idle = |state: &mut State| state.running == 0 && !state.is_over;
+        let idle = |state: &mut State| state.running == 0 && !state.is_closed;
         let state = self.changed.wait_while(state, idle).unwrap_or_else(PoisonError::into_inner);
         state.running > 0
     }
@@ -77,9 +77,9 @@ impl Shared {
 
 /// A guard that keeps the ticker running for one guest and reads the tick count.
 #[derive(Debug)]
-pub(super) struct Ticking(Arc<Shared>);
+pub(super) struct TickGuard(Arc<Shared>);
 
-impl Ticking {
+impl TickGuard {
     /// Returns the number of ticks so far.
     pub(super) fn now(&self) -> u64 {
         self.0.ticks.load(Ordering::Relaxed)
@@ -93,7 +93,7 @@ impl Ticking {
     }
 }
 
-impl Drop for Ticking {
+impl Drop for TickGuard {
     fn drop(&mut self) {
         self.0.change(|state| state.running -= 1);
     }
@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_ticks_while_a_guest_runs_and_ends_with_its_owner() {
+    fn ticker_runs_with_guest_and_exits_on_drop() {
         let ticker = Ticker::start(Engine::default()).unwrap();
         let ticking = ticker.begin();
         let end = ticking.after(TICK);

@@ -8,7 +8,7 @@
     reason = "any instant will do, and a bench may panic"
 )]
 
-mod whole_call;
+mod end_to_end;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -29,14 +29,14 @@ const SUBJECTS: &[Subject] = &[
     ("call-from-bytes", from_bytes),
     ("request", request),
     ("request-counts", request_counts),
-    ("whole-call", whole_call::whole_call),
+    ("whole-call", end_to_end::end_to_end),
 ];
 
 const LINK: LinkNumber = LinkNumber(1);
 
 fn main() {
-    let words: Vec<String> = std::env::args().filter(|word| word != "--bench").skip(1).collect();
-    match words.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
+    let args: Vec<String> = std::env::args().filter(|arg| arg != "--bench").skip(1).collect();
+    match args.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
         ["--subjects"] => SUBJECTS.iter().for_each(|(name, _)| println!("{name}")),
         ["--repeat", name, times] => {
             let (_, make) = SUBJECTS.iter().find(|(subject, _)| subject == name).unwrap();
@@ -81,9 +81,9 @@ fn from_bytes() -> Box<dyn FnMut()> {
 }
 
 /// An [`Owners`] view in which a single control node owns every worker.
-struct Alone(NodeId);
+struct SingleOwner(NodeId);
 
-impl Owners for Alone {
+impl Owners for SingleOwner {
     fn acting(&self, _: &NodeId) -> Option<Acting> {
         Some(Acting { node: self.0.clone(), addresses: Default::default(), standbys: Vec::new() })
     }
@@ -123,12 +123,12 @@ fn request() -> Box<dyn FnMut()> {
         classes: vec![class()],
     };
     let mut ends = (
-        ShardCore::new(Config::default(), Arc::new(Alone(control.node.clone())), 1),
+        ShardCore::new(Config::default(), Arc::new(SingleOwner(control.node.clone())), 1),
         WorkerCore::new(identity, Config::default()),
     );
     ends.1.handle_session(now, LINK, control.clone());
     ends.0.handle_link(now, WorkerLink { link: LINK, boot: worker.clone(), role: Role::Worker });
-    carry(now, &mut ends.0, &mut ends.1);
+    exchange_frames(now, &mut ends.0, &mut ends.1);
     while ends.0.poll_event().is_some() {}
     while ends.1.poll_event().is_some() {}
     let mut sequence = 0;
@@ -138,12 +138,12 @@ fn request() -> Box<dyn FnMut()> {
         let deadline = now + Duration::from_secs(30);
         let call = ProxyCall { id, generation: worker.generation, deadline, verb: verb() };
         ends.0.handle_call(now, &worker.node, call);
-        carry(now, &mut ends.0, &mut ends.1);
+        exchange_frames(now, &mut ends.0, &mut ends.1);
         let Some(WorkerEvent::RunRequest { call, body, .. }) = ends.1.poll_event() else {
             panic!("the worker should run the request");
         };
         ends.1.handle_answer(&call, Outcome::Done(body));
-        carry(now, &mut ends.0, &mut ends.1);
+        exchange_frames(now, &mut ends.0, &mut ends.1);
         let reply = ends.0.poll_event();
         assert!(matches!(reply, Some(ControlEvent::Reply(_, Outcome::Done(_)))), "{reply:?}");
     })
@@ -157,7 +157,7 @@ fn request_counts() -> Box<dyn FnMut()> {
 }
 
 /// Delivers frames in both directions until neither core has any to send.
-fn carry(now: Instant, control: &mut ShardCore, worker: &mut WorkerCore) {
+fn exchange_frames(now: Instant, control: &mut ShardCore, worker: &mut WorkerCore) {
     loop {
         if let Some(Transmit { lane, frame, .. }) = control.poll_transmit() {
             worker.handle_frame(now, LINK, lane, &frame).unwrap();

@@ -66,7 +66,7 @@ impl<C: JobClass> TaskContext<C> {
     #[doc(hidden)]
     #[must_use]
     pub fn stop_grace(&self) -> Option<Duration> {
-        self.life.deadlines.values().stop_grace
+        self.shared.deadlines.values().stop_grace
     }
 
     /// Returns when work outside this process must begin to stop, unless the lease is renewed first. Returns
@@ -75,13 +75,13 @@ impl<C: JobClass> TaskContext<C> {
     #[doc(hidden)]
     #[must_use]
     pub fn lease(&self) -> Option<Instant> {
-        self.life.deadlines.values().lease
+        self.shared.deadlines.values().lease
     }
 
     /// Waits until [`stop_grace`](Self::stop_grace) or [`lease`](Self::lease) may have changed. Cancellation safe.
     #[doc(hidden)]
     pub async fn deadlines_changed(&self) {
         // The channel cannot close: both ends live as long as this context.
-        let _ = self.life.deadlines.changed.1.recv().await;
+        let _ = self.shared.deadlines.changed.1.recv().await;
     }
 }

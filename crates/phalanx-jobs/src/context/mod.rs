@@ -19,8 +19,8 @@ use phalanx_base::{NodeStatus, Spawn, TraceParent};
 pub(crate) use self::deadlines::Deadlines;
 pub use self::request::RequestContext;
 #[cfg(feature = "tokio")]
-pub(crate) use self::request::RequestLife;
-pub(crate) use self::task::TaskLife;
+pub(crate) use self::request::RequestShared;
+pub(crate) use self::task::TaskShared;
 pub use self::task::{CommandReply, EmitError, Signal, TaskContext};
 use crate::outcome::{Outcome, Reason, TaskEnd};
 use crate::program_exit::ProgramExit;
@@ -46,7 +46,7 @@ pub(crate) enum FromUser {
     Answer(CallId, Outcome),
     Exit(TaskId, ProgramExit),
     Program(TaskId, Vec<String>),
-    Why(TaskId, String),
+    ExitReason(TaskId, String),
     /// The result of a task's latest health check.
     Health(TaskId, bool),
     TaskEnd(TaskId, TaskEnd),
@@ -67,7 +67,7 @@ pub(crate) enum ToTask {
 #[derive(Debug, Default)]
 pub(crate) struct Refusal {
     is_set: AtomicBool,
-    why: OnceLock<Reason>,
+    reason: OnceLock<Reason>,
 }
 
 impl Refusal {
@@ -77,7 +77,7 @@ impl Refusal {
 
     /// Returns the reason to report to the caller.
     pub(crate) fn reason(&self) -> Reason {
-        self.why.get().cloned().unwrap_or(Reason::NotSupported)
+        self.reason.get().cloned().unwrap_or(Reason::NotSupported)
     }
 
     /// Sets the flag and never returns. The I/O driver sees the flag and drops the handler.

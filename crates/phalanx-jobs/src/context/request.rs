@@ -16,7 +16,7 @@ use crate::wire::CallId;
 
 /// The state shared by the worker's I/O driver, a request handler and the async task that polls it.
 #[derive(Debug, Default)]
-pub(crate) struct RequestLife {
+pub(crate) struct RequestShared {
     pub(crate) refusal: Refusal,
     is_cancelled: AtomicBool,
     poller: AtomicWaker,
@@ -24,7 +24,7 @@ pub(crate) struct RequestLife {
     scope: Option<Box<Scope>>,
 }
 
-impl RequestLife {
+impl RequestShared {
     /// Creates the shared state of a request, with its span if it is traced.
     #[cfg_attr(not(feature = "tokio"), expect(dead_code, reason = "only the I/O driver starts spans"))]
     pub(crate) fn within(scope: Option<Scope>) -> Self {
@@ -60,9 +60,9 @@ impl RequestLife {
         &self,
         mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>,
     ) -> Option<T> {
-        let mut is_listening = false;
+        let mut is_registered = false;
         poll_fn(|cx| {
-            if is_listening {
+            if is_registered {
                 self.poller.register(cx.waker());
             }
             if self.is_cancelled.load(Ordering::Relaxed) {
@@ -71,7 +71,7 @@ impl RequestLife {
             if let Poll::Ready(value) = poll(cx) {
                 return Poll::Ready(Some(value));
             }
-            if !std::mem::replace(&mut is_listening, true) {
+            if !std::mem::replace(&mut is_registered, true) {
                 self.poller.register(cx.waker());
             }
             // The request may have been cancelled before the waker was registered.
@@ -86,7 +86,7 @@ pub struct RequestContext {
     pub(crate) call: CallId,
     pub(crate) worker: NodeId,
     pub(crate) deadline: Instant,
-    pub(crate) life: Arc<RequestLife>,
+    pub(crate) shared: Arc<RequestShared>,
     pub(crate) spawn: Arc<dyn Spawn>,
 }
 
@@ -107,7 +107,7 @@ impl RequestContext {
     /// makes join the trace automatically.
     #[must_use]
     pub fn trace(&self) -> Option<TraceParent> {
-        self.life.scope.as_ref().map(|scope| scope.trace())
+        self.shared.scope.as_ref().map(|scope| scope.trace())
     }
 
     /// Returns the time at which the handler is dropped if it has not replied.
@@ -131,7 +131,7 @@ impl RequestContext {
     /// Rejects the request as unsupported. The future never completes, because the handler is dropped. Call
     /// this before causing any side effect.
     pub async fn refuse<T>(self) -> T {
-        self.life.refusal.set().await
+        self.shared.refusal.set().await
     }
 
     /// Rejects the request with a message that the caller reads with [`Reason::handler_refusal`]. Use this if
@@ -139,7 +139,7 @@ impl RequestContext {
     /// change. The future never completes, because the handler is dropped.
     pub async fn refuse_because<T>(self, why: String) -> T {
         // Keep the first reason.
-        let _ = self.life.refusal.why.set(Reason::refused_by_handler(&why));
-        self.life.refusal.set().await
+        let _ = self.shared.refusal.reason.set(Reason::refused_by_handler(&why));
+        self.shared.refusal.set().await
     }
 }

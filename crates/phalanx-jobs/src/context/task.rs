@@ -12,12 +12,12 @@ use phalanx_base::{NodeId, NodeStatus, Spawn, TraceParent};
 use super::{BlockingPanicked, Deadlines, FromUser, Refusal, ToTask, blocking};
 use crate::class::JobClass;
 use crate::codec;
-use crate::ending::why_of;
+use crate::exit_status::normalize_reason;
 use crate::outcome::{Outcome, Reason};
 use crate::program_exit::ProgramExit;
 use crate::spans::Scope;
 use crate::task_logs::lines_of;
-use crate::task_questions::program_of;
+use crate::task_queries::truncate_command_line;
 use crate::transfer::{OutgoingTransfer, Transfer};
 use crate::wire::{CallId, Instance, OnDisconnect, TaskId};
 
@@ -38,7 +38,7 @@ pub enum Signal<C: JobClass> {
 /// come.
 pub struct CommandReply<C> {
     call: Option<CallId>,
-    answers: Sender<FromUser>,
+    to_driver: Sender<FromUser>,
     scope: Option<Box<Scope>>,
     class: PhantomData<fn() -> C>,
 }
@@ -54,15 +54,15 @@ impl<C: JobClass> CommandReply<C> {
     pub async fn send(mut self, answer: Result<C::CommandReply, C::Error>) {
         if let Some(call) = self.call.take() {
             let outcome = match &answer {
-                Ok(reply) => codec::encode_told(reply).map(Outcome::Done),
-                Err(error) => codec::encode_told(error).map(Outcome::Failed),
+                Ok(reply) => codec::encode_from_worker(reply).map(Outcome::Done),
+                Err(error) => codec::encode_from_worker(error).map(Outcome::Failed),
             };
             let outcome = outcome.unwrap_or_else(Outcome::Aborted);
             if let Some(scope) = self.scope.take() {
                 scope.end_with(&outcome);
             }
             // A closed inbox means that the worker is shutting down, which the caller sees as a lost link.
-            let _ = self.answers.send(FromUser::Answer(call, outcome)).await;
+            let _ = self.to_driver.send(FromUser::Answer(call, outcome)).await;
         }
     }
 }
@@ -71,7 +71,7 @@ impl<C> Drop for CommandReply<C> {
     fn drop(&mut self) {
         if let Some(call) = self.call.take() {
             // If the inbox is full, the command fails at its deadline instead.
-            let _ = self.answers.try_send(FromUser::Answer(call, Outcome::Aborted(Reason::NoReply)));
+            let _ = self.to_driver.try_send(FromUser::Answer(call, Outcome::Aborted(Reason::NoReply)));
         }
     }
 }
@@ -96,21 +96,21 @@ impl From<EmitError> for String {
 
 /// The lifecycle state that a task's context shares with the worker's I/O driver.
 #[derive(Debug, Clone)]
-pub(crate) struct TaskLife {
+pub(crate) struct TaskShared {
     pub(crate) kept: bool,
     pub(crate) on_disconnect: OnDisconnect,
-    pub(crate) told_to_stop: Arc<AtomicBool>,
+    pub(crate) stop_requested: Arc<AtomicBool>,
     pub(crate) deadlines: Arc<Deadlines>,
     /// The span of the task's start, if it was traced.
     pub(crate) scope: Option<Arc<Scope>>,
 }
 
-impl TaskLife {
+impl TaskShared {
     /// Runs the task's handler with the span of the task's start as the parent span.
     pub(crate) async fn run_all<F: Future>(&self, handler: F) -> F::Output {
         match &self.scope {
             None => handler.await,
-            Some(scope) => scope.run_all(handler).await,
+            Some(scope) => scope.instrument(handler).await,
         }
     }
 }
@@ -123,10 +123,10 @@ pub struct TaskContext<C: JobClass> {
     pub(crate) signals: Receiver<ToTask>,
     pub(crate) transfers: Receiver<Transfer>,
     pub(crate) outgoing: Receiver<OutgoingTransfer>,
-    pub(crate) answers: Sender<FromUser>,
+    pub(crate) to_driver: Sender<FromUser>,
     pub(crate) refusal: Arc<Refusal>,
     pub(crate) spawn: Arc<dyn Spawn>,
-    pub(crate) life: TaskLife,
+    pub(crate) shared: TaskShared,
     pub(crate) data: Option<PathBuf>,
     pub(crate) class: PhantomData<fn() -> C>,
 }
@@ -155,7 +155,7 @@ impl<C: JobClass> TaskContext<C> {
     /// Returns `None` if the start was not traced or the worker has restarted since.
     #[must_use]
     pub fn trace(&self) -> Option<TraceParent> {
-        self.life.scope.as_ref().map(|scope| scope.trace())
+        self.shared.scope.as_ref().map(|scope| scope.trace())
     }
 
     /// Returns the path of the task's pinned input object, or `None` if it was started without one. The file
@@ -169,29 +169,36 @@ impl<C: JobClass> TaskContext<C> {
     /// [`JobHandler::kept`](crate::JobHandler::kept).
     #[must_use]
     pub fn is_kept(&self) -> bool {
-        self.life.kept
+        self.shared.kept
     }
 
     /// Returns the caller's policy for this task when its worker has no owner.
     #[must_use]
     pub fn on_disconnect(&self) -> OnDisconnect {
-        self.life.on_disconnect
+        self.shared.on_disconnect
     }
 
     /// Returns whether the task was asked to stop. A task that is dropped without a stop request is dropped
     /// because its worker is exiting, and work that outlives the worker's process should then continue.
     #[must_use]
+    pub fn is_stop_requested(&self) -> bool {
+        self.shared.stop_requested.load(Ordering::Relaxed)
+    }
+
+    /// The former name of [`is_stop_requested`](Self::is_stop_requested).
+    #[deprecated(since = "0.1.13", note = "renamed to `is_stop_requested`")]
+    #[must_use]
     pub fn is_told_to_stop(&self) -> bool {
-        self.life.told_to_stop.load(Ordering::Relaxed)
+        self.is_stop_requested()
     }
 
     /// Reports that a class-specific command has asked the task to stop. The task is then shown as stopping
     /// and ends as killed instead of succeeded, but its output is kept. The worker sets no stop deadline.
     /// Cancellation safe: the report is sent entirely or not at all.
     pub async fn note_stopping(&self) {
-        self.life.told_to_stop.store(true, Ordering::Relaxed);
+        self.shared.stop_requested.store(true, Ordering::Relaxed);
         // A stopped worker no longer reports how its tasks end.
-        let _ = self.answers.send(FromUser::Stopping(self.task.clone())).await;
+        let _ = self.to_driver.send(FromUser::Stopping(self.task.clone())).await;
     }
 
     /// Sets whether the task's work continues after the worker's process exits, to be reported to the next
@@ -200,7 +207,7 @@ impl<C: JobClass> TaskContext<C> {
     /// entirely or not at all.
     pub async fn outlive_worker(&self, outlives: bool) {
         // A stopped worker no longer stops its tasks.
-        let _ = self.answers.send(FromUser::Outlives(self.task.clone(), outlives)).await;
+        let _ = self.to_driver.send(FromUser::Outlives(self.task.clone(), outlives)).await;
     }
 
     /// Waits for the next command, status change or stop request. Returns `None` when the worker shuts down.
@@ -215,14 +222,14 @@ impl<C: JobClass> TaskContext<C> {
                 ToTask::Stop(deadline) => return Some(Signal::Stop { deadline }),
                 ToTask::Command(call, body, scope) => match codec::decode(&body) {
                     Ok(command) => {
-                        let answers = self.answers.clone();
+                        let to_driver = self.to_driver.clone();
                         return Some(Signal::Command(
                             command,
-                            CommandReply { call: Some(call), answers, scope, class: PhantomData },
+                            CommandReply { call: Some(call), to_driver, scope, class: PhantomData },
                         ));
                     }
                     Err(reason) => {
-                        let _ = self.answers.send(FromUser::Answer(call, Outcome::Aborted(reason))).await;
+                        let _ = self.to_driver.send(FromUser::Answer(call, Outcome::Aborted(reason))).await;
                     }
                 },
             }
@@ -237,9 +244,9 @@ impl<C: JobClass> TaskContext<C> {
     /// Returns an [`EmitError`] if the event was not accepted. It then has no sequence number and is never
     /// delivered.
     pub async fn emit(&self, event: C::Event) -> Result<(), EmitError> {
-        let body = codec::encode_told(&event).map_err(EmitError::Refused)?;
+        let body = codec::encode_from_worker(&event).map_err(EmitError::Refused)?;
         let message = FromUser::Emit(self.task.clone(), body);
-        self.answers.send(message).await.map_err(|_| EmitError::ShuttingDown)
+        self.to_driver.send(message).await.map_err(|_| EmitError::ShuttingDown)
     }
 
     /// Sends an event like [`emit`](Self::emit), but within another span than the task's own, such as that of
@@ -249,9 +256,9 @@ impl<C: JobClass> TaskContext<C> {
     /// # Errors
     /// Fails like [`emit`](Self::emit).
     pub async fn emit_in(&self, trace: TraceParent, event: C::Event) -> Result<(), EmitError> {
-        let body = codec::encode_told(&event).map_err(EmitError::Refused)?;
+        let body = codec::encode_from_worker(&event).map_err(EmitError::Refused)?;
         let message = FromUser::TracedEmit(self.task.clone(), body, Box::new(trace));
-        self.answers.send(message).await.map_err(|_| EmitError::ShuttingDown)
+        self.to_driver.send(message).await.map_err(|_| EmitError::ShuttingDown)
     }
 
     /// Appends one or more lines to the task's log. The worker keeps each task's last
@@ -264,7 +271,7 @@ impl<C: JobClass> TaskContext<C> {
     pub async fn log(&self, text: impl AsRef<str>) {
         let lines = lines_of(text.as_ref());
         // A worker that is shutting down discards this.
-        let _ = self.answers.send(FromUser::Log(self.task.clone(), lines)).await;
+        let _ = self.to_driver.send(FromUser::Log(self.task.clone(), lines)).await;
     }
 
     /// Reports how the task's program exited, which the task's result does not include. Call this before the
@@ -272,7 +279,7 @@ impl<C: JobClass> TaskContext<C> {
     /// `WorkerHandle::task_exit`. Cancellation safe: the report is sent entirely or not at all.
     pub async fn program_ended(&self, exit: ProgramExit) {
         // A worker that is shutting down discards this.
-        let _ = self.answers.send(FromUser::Exit(self.task.clone(), exit)).await;
+        let _ = self.to_driver.send(FromUser::Exit(self.task.clone(), exit)).await;
     }
 
     /// Reports the program and arguments that the task runs, or the closest equivalent. Operators see them in
@@ -280,9 +287,9 @@ impl<C: JobClass> TaskContext<C> {
     /// [`PROGRAM_BYTES_MAX`](crate::PROGRAM_BYTES_MAX) bytes. Cancellation safe: the report is sent entirely
     /// or not at all.
     pub async fn note_program(&self, program: impl IntoIterator<Item = impl Into<String>>) {
-        let program = program_of(program.into_iter().map(Into::into));
+        let program = truncate_command_line(program.into_iter().map(Into::into));
         // A worker that is shutting down discards this.
-        let _ = self.answers.send(FromUser::Program(self.task.clone(), program)).await;
+        let _ = self.to_driver.send(FromUser::Program(self.task.clone(), program)).await;
     }
 
     /// Reports in one line why the task is about to end, for example to explain a class-specific error that
@@ -291,7 +298,10 @@ impl<C: JobClass> TaskContext<C> {
     /// not at all.
     pub async fn explain_end(&self, why: impl AsRef<str>) {
         // A worker that is shutting down discards this.
-        let _ = self.answers.send(FromUser::Why(self.task.clone(), why_of(why.as_ref()))).await;
+        let _ = self
+            .to_driver
+            .send(FromUser::ExitReason(self.task.clone(), normalize_reason(why.as_ref())))
+            .await;
     }
 
     /// Reports the result of a health check of the task. If the job [waits for health
@@ -299,7 +309,7 @@ impl<C: JobClass> TaskContext<C> {
     /// healthy. Cancellation safe: the report is sent entirely or not at all.
     pub async fn note_health(&self, is_healthy: bool) {
         // A worker that is shutting down discards this.
-        let _ = self.answers.send(FromUser::Health(self.task.clone(), is_healthy)).await;
+        let _ = self.to_driver.send(FromUser::Health(self.task.clone(), is_healthy)).await;
     }
 
     /// Waits for the next incoming transfer. Returns `None` when the worker shuts down. Cancellation safe.

@@ -102,7 +102,7 @@ impl fmt::Display for BlockReason {
 
 /// The reason why a worker's handover is blocked, and when that began.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Obstacle {
+pub(super) struct Blocker {
     pub(super) reason: BlockReason,
     pub(super) since: Instant,
 }

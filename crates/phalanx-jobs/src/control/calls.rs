@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use phalanx_base::planted;
 
-use super::followed::Followed;
+use super::event_logs::BootLogs;
 use super::proxy::Proxy;
 use super::{ControlEvent, Effects, ProxyCall};
 use crate::outcome::{Cap, Outcome, Reason};
@@ -12,13 +12,13 @@ use crate::wire::{Call, CallId, Cancel, Hosting, TaskId, Verb};
 
 impl Proxy {
     pub(super) fn handle_outcome(&mut self, id: &CallId, outcome: Outcome, fx: &mut Effects) {
-        if let Some(followed) = self.boots.present_mut() {
+        if let Some(logs) = self.boots.current_mut() {
             match &outcome {
-                Outcome::NotExecuted(_) => followed.forget(&TaskId(id.clone())),
+                Outcome::NotExecuted(_) => logs.forget(&TaskId(id.clone())),
                 Outcome::Done(_) => {
-                    let is_new = followed.note_started(&TaskId(id.clone()), fx);
+                    let is_new = logs.report_started(&TaskId(id.clone()), fx);
                     // Count the task now, so that scheduling sees it before the worker's next report.
-                    self.said.tasks = self.said.tasks.saturating_add(is_new.into());
+                    self.reported.tasks = self.reported.tasks.saturating_add(is_new.into());
                 }
                 Outcome::Failed(_) | Outcome::Aborted(_) | Outcome::Unknown(_) => {}
             }
@@ -28,7 +28,7 @@ impl Proxy {
 
     /// Forwards a call to the worker, or rejects it. Each call produces exactly one [`ControlEvent::Reply`].
     pub(crate) fn handle_call(&mut self, now: Instant, call: ProxyCall, fx: &mut Effects) {
-        let refused = match (&self.link, self.fence()) {
+        let reason = match (&self.link, self.fence()) {
             (Some(link), Some(_))
                 if link.boot.generation != call.generation && !planted!("no-generation-check") =>
             {
@@ -37,22 +37,22 @@ impl Proxy {
             (Some(_), Some(_)) if self.in_flight.is_full() => Reason::Busy(Cap::CallsInFlight),
             (Some(_), Some(_))
                 if matches!(call.verb, Verb::Start { .. })
-                    && self.boots.present().is_some_and(Followed::is_full) =>
+                    && self.boots.current().is_some_and(BootLogs::is_full) =>
             {
                 Reason::Busy(Cap::EventLogs)
             }
             (Some(link), Some(fence)) => {
-                if let (Verb::Start { class, instance, .. }, Some(followed)) =
-                    (&call.verb, self.boots.present_mut())
+                if let (Verb::Start { class, instance, .. }, Some(logs)) =
+                    (&call.verb, self.boots.current_mut())
                 {
-                    followed.open(TaskId(call.id.clone()), class.clone(), instance.clone());
+                    logs.open(TaskId(call.id.clone()), class.clone(), instance.clone());
                 }
                 self.in_flight.insert(call.id.clone(), call.deadline);
                 let remaining = call.deadline.saturating_duration_since(now);
                 let remaining_ms = u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX);
                 let ProxyCall { id, generation, verb, .. } = call;
                 if let Some(trace) = fx.trace
-                    && self.knows_traces()
+                    && self.supports_traces()
                 {
                     let call = Call { id, fence, generation, remaining_ms, verb };
                     return fx.transmit(link.link, call.to_traced_frame(&trace));
@@ -62,7 +62,7 @@ impl Proxy {
             _ if self.hosting() == Hosting::NotConnected => Reason::NotConnected,
             _ => Reason::NotHosted,
         };
-        fx.event(ControlEvent::Reply(call.id, Outcome::NotExecuted(refused)));
+        fx.event(ControlEvent::Reply(call.id, Outcome::NotExecuted(reason)));
     }
 
     /// Cancels a call on the worker after its caller has stopped waiting.

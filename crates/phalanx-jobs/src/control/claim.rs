@@ -12,21 +12,21 @@ pub(super) enum Claim {
     /// This node has not claimed the worker.
     None,
     /// The worker was sent to another owner by a redirect or a release.
-    SentOn,
+    Redirected,
     /// An attach is in flight or, if it was refused, will be retried at `retry_at`.
     Attaching { retry_at: Option<Instant> },
     /// The worker accepted this node as its host under this fence.
     Active(Fence),
     /// This node hosts the worker under this fence and is handing it over to another control node.
-    Giving(Fence, Handover),
+    HandingOver(Fence, Handover),
 }
 
 impl Claim {
     /// Returns the current fence if this node holds it.
     pub(super) fn fence(&self) -> Option<Fence> {
         match self {
-            Self::Active(fence) | Self::Giving(fence, _) => Some(*fence),
-            Self::None | Self::SentOn | Self::Attaching { .. } => None,
+            Self::Active(fence) | Self::HandingOver(fence, _) => Some(*fence),
+            Self::None | Self::Redirected | Self::Attaching { .. } => None,
         }
     }
 
@@ -35,14 +35,14 @@ impl Claim {
     pub(super) fn serves_events(&self) -> bool {
         match self {
             Self::Active(_) => true,
-            Self::Giving(_, handover) => handover.stage() == Stage::Calling,
-            Self::None | Self::SentOn | Self::Attaching { .. } => false,
+            Self::HandingOver(_, handover) => handover.stage() == Stage::Calling,
+            Self::None | Self::Redirected | Self::Attaching { .. } => false,
         }
     }
 
     /// Returns whether the worker must send heartbeats. A redirected worker need not, nor does a control node
     /// that this one does not own. Their links have their own keep-alive.
-    pub(super) fn is_live(&self) -> bool {
-        !matches!(self, Self::None | Self::SentOn)
+    pub(super) fn expects_heartbeats(&self) -> bool {
+        !matches!(self, Self::None | Self::Redirected)
     }
 }

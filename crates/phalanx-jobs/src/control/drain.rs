@@ -79,9 +79,9 @@ impl DrainProgress {
 
 /// The blocked workers of one shard to report: the first [`BLOCKED_NAMED_MAX`], ordered by reason.
 #[derive(Debug, Default)]
-pub(super) struct Named(BTreeSet<Blocked>);
+pub(super) struct BlockedList(BTreeSet<Blocked>);
 
-impl Named {
+impl BlockedList {
     pub(super) fn add(&mut self, blocked: Blocked) {
         self.0.insert(blocked);
         if self.0.len() > BLOCKED_NAMED_MAX {
@@ -103,12 +103,12 @@ pub(super) struct Draining {
     lost: usize,
     released: usize,
     /// The reasons that had blocked the released workers.
-    released_why: Vec<Blocked>,
+    released_reasons: Vec<Blocked>,
 }
 
 impl Draining {
     pub(super) fn new(now: Instant, hosted: BTreeSet<NodeId>) -> Self {
-        Self { since: now, hosted, moved: 0, lost: 0, released: 0, released_why: Vec::new() }
+        Self { since: now, hosted, moved: 0, lost: 0, released: 0, released_reasons: Vec::new() }
     }
 
     pub(super) fn since(&self) -> Instant {
@@ -116,7 +116,7 @@ impl Draining {
     }
 
     /// Updates the counts after a worker's proxy may have changed.
-    pub(super) fn note(&mut self, worker: &NodeId, proxy: Option<&Proxy>) {
+    pub(super) fn update(&mut self, worker: &NodeId, proxy: Option<&Proxy>) {
         if proxy.is_some_and(|proxy| proxy.serving().is_some()) {
             if !self.hosted.contains(worker) {
                 self.hosted.insert(worker.clone());
@@ -130,18 +130,18 @@ impl Draining {
     }
 
     /// Records that `workers` were released because the drain timed out.
-    pub(super) fn note_released(&mut self, workers: &[NodeId], why: Vec<Blocked>) {
+    pub(super) fn record_released(&mut self, workers: &[NodeId], reasons: Vec<Blocked>) {
         let released = workers.iter().filter(|worker| self.hosted.remove(*worker)).count();
         self.released += released;
         if released > 0 {
-            self.released_why = why;
+            self.released_reasons = reasons;
         }
     }
 
-    pub(super) fn progress(&self, now: Vec<Blocked>) -> DrainProgress {
+    pub(super) fn progress(&self, current: Vec<Blocked>) -> DrainProgress {
         let Self { moved, lost, released, .. } = *self;
         let left = self.hosted.len();
-        let blocked = self.released_why.iter().cloned().chain(now).collect();
+        let blocked = self.released_reasons.iter().cloned().chain(current).collect();
         DrainProgress::joined([DrainProgress {
             total: moved + lost + released + left,
             moved,

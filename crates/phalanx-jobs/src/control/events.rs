@@ -5,8 +5,8 @@ use std::time::Instant;
 
 use phalanx_base::{Fence, Generation, planted};
 
-use super::boots::Returned;
-use super::followed::{Followed, Handled};
+use super::boots::BatchResult;
+use super::event_logs::{BootLogs, PendingAck};
 use super::proxy::Proxy;
 use super::{ControlEvent, Effects};
 use crate::lifecycle::EndSummary;
@@ -17,7 +17,7 @@ use crate::wire::{Ack, Beat, Ending, EventEntry, TaskId, TaskSnapshot};
 impl Proxy {
     /// Returns whether this proxy follows the events of `task` in the given boot.
     pub(crate) fn follows(&self, generation: Generation, task: &TaskId) -> bool {
-        self.boots.follow(generation, task)
+        self.boots.follows(generation, task)
     }
 
     /// Handles a snapshot, in which the worker reports the position of one of its event logs.
@@ -28,31 +28,25 @@ impl Proxy {
         owners: &dyn Owners,
         fx: &mut Effects,
     ) -> Result<(), Violation> {
-        let Some(followed) = self.boots.present_mut() else { return Ok(()) };
+        let Some(logs) = self.boots.current_mut() else { return Ok(()) };
         let (fence, task) = (snapshot.fence, snapshot.task.clone());
-        let handled = followed.resume(snapshot)?;
-        followed.note_started(&task, fx);
+        let handled = logs.resume(snapshot)?;
+        logs.report_started(&task, fx);
         if let Some(handled) = handled {
             self.ack(fence, handled, fx);
         }
-        self.welcome_events(now, fence, owners, fx);
+        self.allow_events(now, fence, owners, fx);
         Ok(())
     }
 
     /// Sends the first heartbeat, which lets the worker start sending events, once all its log snapshots have
     /// arrived. Events use another lane and could otherwise overtake the snapshots.
-    pub(super) fn welcome_events(
-        &mut self,
-        now: Instant,
-        fence: Fence,
-        owners: &dyn Owners,
-        fx: &mut Effects,
-    ) {
+    pub(super) fn allow_events(&mut self, now: Instant, fence: Fence, owners: &dyn Owners, fx: &mut Effects) {
         if let Some(link) = &self.link
-            && self.boots.present().is_some_and(Followed::is_resumed)
+            && self.boots.current().is_some_and(BootLogs::is_resumed)
         {
             fx.send(link.link, Beat { fence, roster: owners.roster(), standbys: None });
-            self.boots.tell_lost(now, fx);
+            self.boots.report_lost_tasks(now, fx);
         }
     }
 
@@ -64,14 +58,14 @@ impl Proxy {
         fx: &mut Effects,
     ) -> Result<(), Violation> {
         self.ack_too_early(&event, fx);
-        let Some(followed) = self.boots.present_mut() else { return Ok(()) };
+        let Some(logs) = self.boots.current_mut() else { return Ok(()) };
         let (task, end) = (event.task.clone(), event.body.end().map(EndSummary::from));
         let sequence = event.sequence;
-        match followed.receive(event)? {
+        match logs.receive(event)? {
             true => fx.event(ControlEvent::Redelivered(1)),
             false => {
-                followed.note_trace(&task, sequence, fx.trace);
-                followed.note_received(&task, end, fx);
+                logs.record_trace(&task, sequence, fx.trace);
+                logs.report_lifecycle(&task, end, fx);
             }
         }
         if self.claim.serves_events() {
@@ -82,23 +76,23 @@ impl Proxy {
 
     /// Handles a task's exit status from the worker. Ignores tasks that this proxy does not track for the
     /// worker.
-    pub(super) fn handle_ending(&self, ending: Ending, fx: &mut Effects) {
+    pub(super) fn handle_exit_status(&self, ending: Ending, fx: &mut Effects) {
         let Ending { task, ending, .. } = ending;
-        if self.boots.present().is_some_and(|followed| followed.contains(&task)) {
-            fx.ending(self.worker.clone(), task, ending.shortened());
+        if self.boots.current().is_some_and(|logs| logs.contains(&task)) {
+            fx.exit_status(self.worker.clone(), task, ending.shortened());
         }
     }
 
     /// Acknowledges a batch that a handler has finished and dispatches the next ones.
-    pub(super) fn handle_returned(&mut self, now: Instant, returned: Returned<'_>, fx: &mut Effects) {
-        let task = returned.task;
-        if let Some(handled) = self.boots.handle_returned(now, returned, fx) {
+    pub(super) fn handle_returned(&mut self, now: Instant, result: BatchResult<'_>, fx: &mut Effects) {
+        let task = result.task;
+        if let Some(handled) = self.boots.handle_returned(now, result, fx) {
             if self.claim.serves_events() {
                 self.boots.dispatch(now, task, fx);
             }
             if let Some(fence) = self.fence() {
                 self.ack(fence, handled, fx);
-                self.offer_when_quiet(now, fx);
+                self.offer_when_idle(now, fx);
             }
         }
         // A finished batch frees capacity for deferred ones.
@@ -113,12 +107,12 @@ impl Proxy {
         }
     }
 
-    fn ack(&mut self, fence: Fence, handled: Handled, fx: &mut Effects) {
+    fn ack(&mut self, fence: Fence, handled: PendingAck, fx: &mut Effects) {
         if let Some(link) = &self.link {
-            if let Some(followed) = self.boots.present_mut() {
-                followed.acknowledge(&handled);
+            if let Some(logs) = self.boots.current_mut() {
+                logs.acknowledge(&handled);
             }
-            let Handled { task, through, checkpoint, .. } = handled;
+            let PendingAck { task, through, checkpoint, .. } = handled;
             fx.send(link.link, Ack { fence, task, through, checkpoint });
         }
     }

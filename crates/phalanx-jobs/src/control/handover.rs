@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use phalanx_base::{NodeId, NodeStatus, Role, planted};
 
-use super::block_reason::Obstacle;
+use super::block_reason::Blocker;
 use super::claim::Claim;
 use super::proxy::Proxy;
 use super::{BlockReason, ControlEvent, Effects};
@@ -20,27 +20,27 @@ use crate::wire::{Declined, HandoverToken, Offer, Redirect, Release, Wanted};
 
 impl Proxy {
     /// Returns whether the worker is ready to be handed over, subject only to the rate limit.
-    pub(crate) fn wants_to_give(&self, owners: &dyn Owners) -> bool {
+    pub(crate) fn needs_handover(&self, owners: &dyn Owners) -> bool {
         self.is_elsewhere(owners)
             && !planted!("never-gives")
             && matches!(self.claim, Claim::Active(_))
-            && self.giver.rest_until().is_none()
+            && self.sender.backoff_until().is_none()
             && owners.may_give()
     }
 
     /// Returns whether the last handover to the worker's acting owner failed.
-    pub(crate) fn has_failed_to_give(&self) -> bool {
-        self.giver.failure().is_some()
+    pub(crate) fn last_handover_failed(&self) -> bool {
+        self.sender.failure().is_some()
     }
 
     /// Returns whether a handover is in progress that counts toward the limit on concurrent moves.
     pub(crate) fn is_moving(&self) -> bool {
-        matches!(&self.claim, Claim::Giving(_, handover) if handover.counts())
+        matches!(&self.claim, Claim::HandingOver(_, handover) if handover.counts())
     }
 
     /// Starts handing the worker over to its acting owner. A worker that dials is redirected to open a second
     /// link, to that owner.
-    pub(crate) fn start_giving(&mut self, now: Instant, owners: &dyn Owners, fx: &mut Effects) {
+    pub(crate) fn start_handover(&mut self, now: Instant, owners: &dyn Owners, fx: &mut Effects) {
         let (Claim::Active(fence), Some(acting), Some(link)) = (&self.claim, &self.acting, &self.link) else {
             return;
         };
@@ -48,12 +48,12 @@ impl Proxy {
             fx.send(link.link, Redirect { owner: acting.as_standby(), roster: owners.roster() });
         }
         let mut handover = Handover::new(now, acting.node.clone());
-        if let Some(by) = self.giver.take_wanted(now) {
+        if let Some(by) = self.sender.take_requester(now) {
             handover.handle_wanted(now, &by);
         }
-        self.claim = Claim::Giving(*fence, handover);
-        self.giver.begin(now);
-        self.offer_when_quiet(now, fx);
+        self.claim = Claim::HandingOver(*fence, handover);
+        self.sender.begin(now);
+        self.offer_when_idle(now, fx);
     }
 
     /// Handles another control node's request for the worker.
@@ -61,8 +61,8 @@ impl Proxy {
         if self.generation() != Some(wanted.generation) {
             return;
         }
-        let Claim::Giving(_, handover) = &mut self.claim else {
-            return self.giver.note_wanted(now, by);
+        let Claim::HandingOver(_, handover) = &mut self.claim else {
+            return self.sender.record_request(now, by);
         };
         // A receiver that asks again after the offer was sent has not received it.
         let again = handover.stage() == Stage::Offered && handover.to() == by;
@@ -70,25 +70,25 @@ impl Proxy {
         if again {
             self.send_offer(now, fx);
         } else {
-            self.offer_when_quiet(now, fx);
+            self.offer_when_idle(now, fx);
         }
     }
 
     /// Sends the offer once all event handlers are idle. Their batches are acknowledged first, so the
     /// receiver neither misses nor repeats events.
-    pub(super) fn offer_when_quiet(&mut self, now: Instant, fx: &mut Effects) {
-        let quiet = self.boots.present().is_none_or(|followed| followed.is_resumed() && followed.is_quiet());
-        if let Claim::Giving(_, handover) = &mut self.claim
-            && (quiet || planted!("offer-while-busy"))
+    pub(super) fn offer_when_idle(&mut self, now: Instant, fx: &mut Effects) {
+        let is_idle = self.boots.current().is_none_or(|logs| logs.is_resumed() && logs.is_idle());
+        if let Claim::HandingOver(_, handover) = &mut self.claim
+            && (is_idle || planted!("offer-while-busy"))
             && handover.handle_quiet(now)
         {
-            self.giver.count_offer();
+            self.sender.count_offer();
             self.send_offer(now, fx);
         }
     }
 
     fn send_offer(&self, now: Instant, fx: &mut Effects) {
-        let (Claim::Giving(fence, handover), Some(followed)) = (&self.claim, self.boots.present()) else {
+        let (Claim::HandingOver(fence, handover), Some(logs)) = (&self.claim, self.boots.current()) else {
             return;
         };
         let remaining = handover.until().saturating_duration_since(now).saturating_sub(OFFER_MARGIN);
@@ -96,11 +96,11 @@ impl Proxy {
             return;
         }
         let valid_ms = u64::try_from(remaining.as_millis()).unwrap_or(0);
-        let (worker, generation, fence) = (self.worker.clone(), followed.generation(), *fence);
-        let (receiver, cursors) = (handover.to().clone(), followed.cursors());
+        let (worker, generation, fence) = (self.worker.clone(), logs.generation(), *fence);
+        let (receiver, cursors) = (handover.to().clone(), logs.cursors());
         let token = HandoverToken { worker: worker.clone(), generation, fence, receiver, cursors }.encode();
-        let (states, states_of) = followed.states_to_offer();
-        let number = self.giver.offer_number();
+        let (states, states_of) = logs.states_to_offer();
+        let number = self.sender.offer_number();
         let offer = Offer { worker, generation, fence, number, valid_ms, token, states };
         fx.event(ControlEvent::Offer { to: handover.to().clone(), offer, states_of });
     }
@@ -113,42 +113,42 @@ impl Proxy {
         declined: &Declined,
         fx: &mut Effects,
     ) {
-        if let Claim::Giving(fence, handover) = &self.claim
-            && (*fence, self.giver.offer_number()) == (declined.fence, declined.number)
+        if let Claim::HandingOver(fence, handover) = &self.claim
+            && (*fence, self.sender.offer_number()) == (declined.fence, declined.number)
             && handover.stage() == Stage::Offered
             && handover.to() == by
         {
             let reason = BlockReason::OfferDeclined { receiver: by.clone() };
-            self.give_up_giving(now, Obstacle { reason, since: now }, fx);
+            self.fail_handover(now, Blocker { reason, since: now }, fx);
         }
     }
 
     /// Advances the handover's timers and fails it if the current stage has timed out.
-    pub(super) fn tend_handover(&mut self, now: Instant, fx: &mut Effects) {
-        let Claim::Giving(_, handover) = &mut self.claim else { return };
+    pub(super) fn handle_handover_timeout(&mut self, now: Instant, fx: &mut Effects) {
+        let Claim::HandingOver(_, handover) = &mut self.claim else { return };
         handover.handle_timeout(now);
-        if let Claim::Giving(_, handover) = &self.claim
+        if let Claim::HandingOver(_, handover) = &self.claim
             && handover.until() <= now
         {
-            let obstacle = self.step_obstacle(now, handover);
-            self.give_up_giving(now, obstacle, fx);
+            let blocker = self.stage_blocker(now, handover);
+            self.fail_handover(now, blocker, fx);
         }
     }
 
     /// Fails the handover. This node remains the owner and retries after a backoff.
-    fn give_up_giving(&mut self, now: Instant, obstacle: Obstacle, fx: &mut Effects) {
-        if let Claim::Giving(_, handover) = &self.claim {
-            let (to, why) = (handover.to(), &obstacle.reason);
+    fn fail_handover(&mut self, now: Instant, blocker: Blocker, fx: &mut Effects) {
+        if let Claim::HandingOver(_, handover) = &self.claim {
+            let (to, why) = (handover.to(), &blocker.reason);
             tracing::info!(worker = %self.worker, %to, %why, "handover failed and will be retried");
         }
-        self.giver.handle_failed(now, obstacle);
+        self.sender.handle_failed(now, blocker);
         fx.handovers.failed += 1;
-        self.keep(now, fx);
+        self.cancel_handover(now, fx);
     }
 
     /// Cancels the handover in progress and resumes dispatching events.
-    pub(super) fn keep(&mut self, now: Instant, fx: &mut Effects) {
-        if let Claim::Giving(fence, _) = self.claim {
+    pub(super) fn cancel_handover(&mut self, now: Instant, fx: &mut Effects) {
+        if let Claim::HandingOver(fence, _) = self.claim {
             self.claim = Claim::Active(fence);
             self.boots.dispatch_all(now, fx);
         }
@@ -165,22 +165,22 @@ impl Proxy {
         }
         fx.send(link.link, Release { fence, owner: acting.as_standby() });
         let generation = link.boot.generation;
-        self.claim = Claim::SentOn;
+        self.claim = Claim::Redirected;
         self.retire(now);
-        self.boots.begin_again(generation, fx);
+        self.boots.reset(generation, fx);
         self.set_status(NodeStatus::Connecting, fx);
         true
     }
 
     /// Asks the worker's current owner to hand it over. An owner that is down is not asked, because the claim
     /// reports it as down instead.
-    pub(super) fn want(&self, present: &NodeId, owners: &dyn Owners, fx: &mut Effects) {
-        if owners.is_down(present) || owners.is_me(present) {
+    pub(super) fn request_handover(&self, owner: &NodeId, owners: &dyn Owners, fx: &mut Effects) {
+        if owners.is_down(owner) || owners.is_me(owner) {
             return;
         }
         if let Some(generation) = self.generation() {
             let wanted = Wanted { worker: self.worker.clone(), generation };
-            fx.event(ControlEvent::Want { from: present.clone(), wanted });
+            fx.event(ControlEvent::Want { from: owner.clone(), wanted });
         }
     }
 
@@ -200,7 +200,7 @@ impl Proxy {
         if is_mine && is_claiming && is_of_this_boot && !self.receiver.is_late(&offer) {
             self.receiver.take(now, offer);
             self.claim = Claim::None;
-            self.follow_plan(now, owners, fx);
+            self.apply_placement(now, owners, fx);
         } else if let Some(declined) = self.receiver.decline(offer) {
             fx.event(ControlEvent::Decline { to: from, declined });
         }

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use super::followed::Followed;
+use super::event_logs::BootLogs;
 use super::proxy::Proxy;
 use super::{ControlEvent, Effects, LinkEnd};
 use crate::ownership::{Acting, Owners};
@@ -12,12 +12,12 @@ use crate::wire::Beat;
 impl Proxy {
     /// Returns the time of the next heartbeat check. The check may run slightly late.
     pub(crate) fn poll_session(&self) -> Option<Instant> {
-        self.session.as_ref().filter(|_| self.claim.is_live()).and_then(Session::poll_timeout)
+        self.session.as_ref().filter(|_| self.claim.expects_heartbeats()).and_then(Session::poll_timeout)
     }
 
     /// Sends a heartbeat if one is due, and closes the link of a worker that has timed out.
-    pub(super) fn tend_session(&mut self, now: Instant, owners: &dyn Owners, fx: &mut Effects) {
-        while self.claim.is_live()
+    pub(super) fn handle_session_timeout(&mut self, now: Instant, owners: &dyn Owners, fx: &mut Effects) {
+        while self.claim.expects_heartbeats()
             && let Some(session) = &mut self.session
             && let Some(timeout) = session.handle_timeout(now)
         {
@@ -26,7 +26,7 @@ impl Proxy {
                 // The first heartbeat lets the worker send events, so it waits until all log snapshots have
                 // arrived.
                 (SessionTimeout::Beat, Some(_))
-                    if !self.boots.present().is_some_and(Followed::is_resumed) => {}
+                    if !self.boots.current().is_some_and(BootLogs::is_resumed) => {}
                 (SessionTimeout::Beat, Some(fence)) => {
                     let acting = self.acting.as_ref().filter(|_| !self.knows_standbys);
                     let standbys = acting.map(Acting::to_dial);

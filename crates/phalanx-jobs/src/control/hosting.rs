@@ -2,8 +2,8 @@
 
 use phalanx_base::{Fence, Generation};
 
-use super::mass::Standing;
-use super::proxy::{Proxy, Said};
+use super::mass::Presence;
+use super::proxy::{Proxy, WorkerReport};
 use crate::ownership::Owners;
 use crate::session::LinkNumber;
 use crate::wire::{HostedWorker, Hosting};
@@ -15,7 +15,7 @@ impl Proxy {
         match (&self.link, self.fence()) {
             (Some(link), Some(fence)) => Hosting::Hosted { fence, generation: link.boot.generation },
             (Some(_), None) => Hosting::Between,
-            (None, _) if self.loss.is_some_and(|loss| loss.returns) => Hosting::Between,
+            (None, _) if self.loss.is_some_and(|loss| loss.is_reconnecting) => Hosting::Between,
             // This includes a redirected worker, which keeps its link until it is attached elsewhere or gone.
             (None, _) => Hosting::NotConnected,
         }
@@ -30,24 +30,24 @@ impl Proxy {
 
     /// Returns whether the proxy has no calls in flight and does not host a worker that belongs to another
     /// owner.
-    pub(crate) fn is_let_go(&self, owners: &dyn Owners) -> bool {
+    pub(crate) fn is_drained(&self, owners: &dyn Owners) -> bool {
         self.in_flight.is_empty() && !(self.is_elsewhere(owners) && self.fence().is_some())
     }
 
     /// Returns the worker's state for the loss counts. A worker that has a link is alive, wherever it is
     /// hosted.
-    pub(super) fn standing(&self) -> Standing {
+    pub(super) fn presence(&self) -> Presence {
         match (self.serving(), self.loss) {
-            (Some(_), _) => Standing::Hosted,
-            (None, Some(loss)) if loss.is_missed => Standing::Missing(loss.at),
-            (None, _) => Standing::Away,
+            (Some(_), _) => Presence::Hosted,
+            (None, Some(loss)) if loss.is_missed => Presence::Missing(loss.at),
+            (None, _) => Presence::Away,
         }
     }
 
     /// Returns the worker's details if this node hosts it.
     pub(crate) fn hosted(&self) -> Option<HostedWorker> {
         let (_, fence, generation) = self.serving()?;
-        let Said { tasks, labels, classes, usage } = &self.said;
+        let WorkerReport { tasks, labels, classes, usage } = &self.reported;
         Some(HostedWorker {
             worker: self.worker.clone(),
             generation,

@@ -6,7 +6,7 @@ use phalanx_base::planted;
 
 use super::{ControlEvent, Effects, LinkEnd};
 use crate::call_map::CallMap;
-use crate::earliest::Earliest;
+use crate::earliest_deadline::EarliestDeadline;
 use crate::outcome::{Outcome, Reason};
 use crate::wire::CallId;
 
@@ -22,7 +22,7 @@ const DEADLINE_GRACE: Duration = Duration::from_millis(500);
 #[derive(Debug, Default)]
 pub(crate) struct InFlight {
     calls: CallMap<Instant>,
-    earliest: Earliest,
+    earliest: EarliestDeadline,
 }
 
 impl InFlight {
@@ -42,7 +42,7 @@ impl InFlight {
     pub(crate) fn insert(&mut self, id: CallId, deadline: Instant) {
         let until = deadline + DEADLINE_GRACE;
         self.calls.insert(id, until);
-        self.earliest.note(until);
+        self.earliest.record(until);
     }
 
     pub(crate) fn contains(&self, id: &CallId) -> bool {
@@ -68,7 +68,7 @@ impl InFlight {
     }
 
     pub(crate) fn handle_timeout(&mut self, now: Instant, fx: &mut Effects) {
-        for id in self.earliest.passed(now, &self.calls, |until| *until) {
+        for id in self.earliest.expired(now, &self.calls, |until| *until) {
             self.reply(&id, Outcome::Unknown(Reason::DeadlineExceeded), fx);
         }
     }

@@ -6,7 +6,7 @@ use crate::config::LOST_PROXY_KEPT;
 
 /// How long a worker has to reconnect after this node closed its link to make it do so. Callers wait during
 /// that time.
-const RETURNS_WITHIN: Duration = Duration::from_secs(5);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A record that the link to a worker was lost.
 #[derive(Debug, Clone, Copy)]
@@ -15,13 +15,13 @@ pub(super) struct Loss {
     /// Whether the worker is missing: it was hosted here and did not announce that it would stop.
     pub(super) is_missed: bool,
     /// Whether this node recently closed the link to make the worker reconnect.
-    pub(super) returns: bool,
+    pub(super) is_reconnecting: bool,
 }
 
 impl Loss {
     /// Returns how long to wait for a worker that is expected to reconnect.
-    pub(super) fn returns_until(self) -> Option<Instant> {
-        self.returns.then(|| self.at + RETURNS_WITHIN)
+    pub(super) fn reconnect_deadline(self) -> Option<Instant> {
+        self.is_reconnecting.then(|| self.at + RECONNECT_TIMEOUT)
     }
 
     /// Returns the time until which the proxy is kept in case the worker reconnects.

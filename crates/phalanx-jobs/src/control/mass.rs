@@ -23,7 +23,7 @@ pub const MASS_KNOWN_MIN: usize = 4;
 
 /// The state of a worker in this node's loss counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(super) enum Standing {
+pub(super) enum Presence {
     /// The worker is not counted: it was never hosted here, is hosted elsewhere, stopped gracefully, or was
     /// forgotten.
     #[default]
@@ -76,19 +76,19 @@ pub(super) struct Losses {
 
 impl Losses {
     /// Updates the counts for a worker whose state has changed.
-    pub(super) fn change(&mut self, worker: &NodeId, from: Standing, to: Standing) {
+    pub(super) fn change(&mut self, worker: &NodeId, from: Presence, to: Presence) {
         match from {
-            Standing::Away => {}
-            Standing::Hosted => self.hosted -= 1,
-            Standing::Missing(at) => {
+            Presence::Away => {}
+            Presence::Hosted => self.hosted -= 1,
+            Presence::Missing(at) => {
                 self.missing -= 1;
                 self.recent.remove(&(at, worker.clone()));
             }
         }
         match to {
-            Standing::Away => {}
-            Standing::Hosted => self.hosted += 1,
-            Standing::Missing(at) => {
+            Presence::Away => {}
+            Presence::Hosted => self.hosted += 1,
+            Presence::Missing(at) => {
                 self.missing += 1;
                 self.recent.insert((at, worker.clone()));
             }
@@ -129,25 +129,25 @@ pub enum MassChange {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct MassFailure {
     /// The peak number of missing workers, or `None` if there is no mass failure.
-    worst: Option<usize>,
+    peak_missing: Option<usize>,
 }
 
 impl MassFailure {
     /// Evaluates new counts. Returns the start and the end of each mass failure exactly once.
     pub fn handle_counts(&mut self, counts: LossCounts) -> Option<MassChange> {
         let is_mass = counts.is_mass();
-        match self.worst {
+        match self.peak_missing {
             None if is_mass => {
-                self.worst = Some(counts.missing);
+                self.peak_missing = Some(counts.missing);
                 Some(MassChange::Began { lost: counts.recent, known: counts.known() })
             }
             None => None,
             Some(worst) if !is_mass && counts.missing * 2 < worst => {
-                self.worst = None;
+                self.peak_missing = None;
                 Some(MassChange::Ended)
             }
             Some(worst) => {
-                self.worst = Some(worst.max(counts.missing));
+                self.peak_missing = Some(worst.max(counts.missing));
                 None
             }
         }
@@ -156,7 +156,7 @@ impl MassFailure {
     /// Returns whether a mass failure is in progress.
     #[must_use]
     pub fn lasts(&self) -> bool {
-        self.worst.is_some()
+        self.peak_missing.is_some()
     }
 }
 
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn it_begins_above_half_of_four_and_ends_when_most_are_back() {
+    fn begins_above_half_lost_and_ends_when_most_return() {
         let mut mass = MassFailure::default();
         assert_eq!(mass.handle_counts(counts(0, 3, 3)), None, "three are too few");
         assert_eq!(mass.handle_counts(counts(5, 5, 9)), None, "half is not most");
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_lost_anew_keeps_it_going() {
+    fn further_losses_prolong_mass_failure() {
         let mut mass = MassFailure::default();
         assert!(mass.handle_counts(counts(8, 10, 10)).is_some());
         // The first ten are forgotten when eight more are lost.
@@ -196,15 +196,16 @@ mod tests {
 
     /// An action that a simulated worker takes.
     #[derive(Debug, Clone, Copy)]
-    enum Turn {
+    enum Action {
         Attach,
         Lose,
         Leave,
     }
 
-    fn turns() -> impl Strategy<Value = Vec<(u64, usize, Turn)>> {
-        let turn = prop_oneof![4 => Just(Turn::Attach), 3 => Just(Turn::Lose), 1 => Just(Turn::Leave)];
-        prop::collection::vec((0u64..9_000, 0usize..12, turn), 1..200)
+    fn actions() -> impl Strategy<Value = Vec<(u64, usize, Action)>> {
+        let action =
+            prop_oneof![4 => Just(Action::Attach), 3 => Just(Action::Lose), 1 => Just(Action::Leave)];
+        prop::collection::vec((0u64..9_000, 0usize..12, action), 1..200)
     }
 
     proptest! {
@@ -212,30 +213,30 @@ mod tests {
         /// when most of four or more workers are lost within the window and lasts until most return, and the
         /// next timeout is always within the window.
         #[test]
-        fn the_counts_are_right_and_the_window_is_bounded(turns in turns()) {
+        fn counts_match_model_and_window_is_bounded(turns in actions()) {
             let names: Vec<NodeId> = (0..12).map(|number| NodeId::new(&format!("w{number}")).unwrap()).collect();
             let mut now = Instant::now();
             let (mut losses, mut mass) = (Losses::default(), MassFailure::default());
-            let mut standings = [Standing::Away; 12];
+            let mut presences = [Presence::Away; 12];
             let mut worst = None;
-            for (passed, worker, turn) in turns {
+            for (passed, worker, action) in turns {
                 now += Duration::from_millis(passed);
                 losses.handle_timeout(now);
-                let next = match (turn, standings[worker]) {
-                    (Turn::Attach, _) => Standing::Hosted,
-                    (Turn::Lose, Standing::Hosted) => Standing::Missing(now),
-                    (Turn::Lose, same) => same,
-                    (Turn::Leave, _) => Standing::Away,
+                let next = match (action, presences[worker]) {
+                    (Action::Attach, _) => Presence::Hosted,
+                    (Action::Lose, Presence::Hosted) => Presence::Missing(now),
+                    (Action::Lose, same) => same,
+                    (Action::Leave, _) => Presence::Away,
                 };
-                if next != standings[worker] {
-                    losses.change(&names[worker], standings[worker], next);
-                    standings[worker] = next;
+                if next != presences[worker] {
+                    losses.change(&names[worker], presences[worker], next);
+                    presences[worker] = next;
                 }
 
-                let count = |is: &dyn Fn(&Standing) -> bool| standings.iter().filter(|standing| is(standing)).count();
-                let hosted = count(&|standing| *standing == Standing::Hosted);
-                let missing = count(&|standing| matches!(standing, Standing::Missing(_)));
-                let recent = count(&|standing| matches!(standing, Standing::Missing(at) if now < *at + MASS_WINDOW));
+                let count = |is: &dyn Fn(&Presence) -> bool| presences.iter().filter(|presence| is(presence)).count();
+                let hosted = count(&|presence| *presence == Presence::Hosted);
+                let missing = count(&|presence| matches!(presence, Presence::Missing(_)));
+                let recent = count(&|presence| matches!(presence, Presence::Missing(at) if now < *at + MASS_WINDOW));
                 prop_assert_eq!(losses.counts(), counts(hosted, recent, missing));
                 prop_assert!(losses.poll_timeout().is_none_or(|at| at > now && at <= now + MASS_WINDOW));
 

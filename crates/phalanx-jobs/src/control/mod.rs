@@ -9,33 +9,33 @@
 //! [`ShardCore::poll_event`]. Call [`ShardCore::handle_timeout`] once the time from
 //! [`ShardCore::poll_timeout`] has passed. The caller supplies the current time.
 
-mod allowance;
 mod block_reason;
+mod blockers;
 mod boots;
 mod calls;
 mod claim;
 mod drain;
+mod event_logs;
 mod events;
-mod followed;
-mod giver;
+mod failover;
 mod handover;
 mod heartbeat;
 mod hosting;
 mod in_flight;
+mod incoming_handover;
+mod limits;
 mod loss;
 mod mass;
-mod missed;
-mod obstacles;
-mod plan;
+mod missing;
+mod outgoing_handover;
+mod placement;
 mod proxy;
-mod receiver;
 mod shard;
-mod stand_in;
 
 pub use block_reason::BlockReason;
 pub use drain::{BLOCKED_NAMED_MAX, Blocked, DrainProgress};
 pub use mass::{LossCounts, MASS_KNOWN_MIN, MASS_WINDOW, MassChange, MassFailure};
-pub use missed::{MISSED_TASKS_MAX, MissedTask, MissedWorker};
+pub use missing::{MISSED_TASKS_MAX, MissedTask, MissedWorker};
 pub use proxy::{Proxy, WorkerLink};
 pub use shard::{Forgotten, ShardCore};
 
@@ -47,7 +47,7 @@ use bytes::Bytes;
 use phalanx_base::{Fence, Generation, NodeId, NodeStatus, TraceParent};
 
 use crate::counts::HandoverCounts;
-use crate::ending::TaskEnding;
+use crate::exit_status::TaskEnding;
 use crate::lifecycle::EndSummary;
 use crate::outcome::Outcome;
 use crate::session::LinkNumber;
@@ -189,7 +189,7 @@ impl HandledClasses {
 
 /// The maximum numbers of queued exit statuses and traced batches. The queues are bounded because an I/O
 /// driver written for an older version never polls them.
-const ENDINGS_MAX: usize = 1_024;
+const EXIT_STATUSES_MAX: usize = 1_024;
 const TRACED_BATCHES_MAX: usize = 1_024;
 
 /// The traces of the events in a batch, by sequence number.
@@ -201,7 +201,7 @@ pub(crate) struct Effects {
     transmits: VecDeque<Transmit>,
     events: VecDeque<ControlEvent>,
     /// The exit statuses that workers reported, each queued before its task's end event.
-    endings: VecDeque<(NodeId, TaskId, TaskEnding)>,
+    exit_statuses: VecDeque<(NodeId, TaskId, TaskEnding)>,
     /// The trace of the message or call that is being processed.
     trace: Option<TraceParent>,
     /// The traces of the event batches queued for handlers.
@@ -225,11 +225,11 @@ impl Effects {
         self.events.push_back(event);
     }
 
-    fn ending(&mut self, worker: NodeId, task: TaskId, ending: TaskEnding) {
-        if self.endings.len() == ENDINGS_MAX {
-            self.endings.pop_front();
+    fn exit_status(&mut self, worker: NodeId, task: TaskId, exit_status: TaskEnding) {
+        if self.exit_statuses.len() == EXIT_STATUSES_MAX {
+            self.exit_statuses.pop_front();
         }
-        self.endings.push_back((worker, task, ending));
+        self.exit_statuses.push_back((worker, task, exit_status));
     }
 
     /// Queues the traces of the events in the next batch passed to a handler.

@@ -16,11 +16,11 @@ use phalanx_base::{Boot, Fence, Generation, Labels, Lane, NodeId, NodeStatus, Ro
 
 use super::boots::Boots;
 use super::claim::Claim;
-use super::giver::Giver;
 use super::in_flight::InFlight;
+use super::incoming_handover::HandoverReceiver;
 use super::loss::Loss;
-use super::mass::Standing;
-use super::receiver::Receiver;
+use super::mass::Presence;
+use super::outgoing_handover::HandoverSender;
 use super::{ControlEvent, Effects, HandledClasses, LinkEnd};
 use crate::config::Config;
 use crate::ownership::{Acting, Owners};
@@ -40,7 +40,7 @@ pub struct WorkerLink {
 
 /// The details that a worker last reported about itself.
 #[derive(Debug, Default)]
-pub(super) struct Said {
+pub(super) struct WorkerReport {
     pub(super) tasks: u32,
     pub(super) labels: Labels,
     pub(super) classes: Vec<ClassId>,
@@ -58,7 +58,7 @@ pub struct Proxy {
     role: Role,
     pub(super) loss: Option<Loss>,
     /// The state under which the shard last counted the worker.
-    pub(super) counted: Standing,
+    pub(super) counted: Presence,
 
     /// The worker's acting owner, according to the latest placement.
     pub(super) acting: Option<Acting>,
@@ -67,23 +67,23 @@ pub struct Proxy {
     /// The owner that the worker named when it refused this node's claim.
     pub(super) refused_for: Option<NodeId>,
     /// The acting owner that the worker cannot reach, while this node claims the worker in its place.
-    pub(super) stands_in_for: Option<NodeId>,
+    pub(super) failover_for: Option<NodeId>,
     /// When this node claims its own worker, which has no known owner.
-    pub(super) own_until: Option<Instant>,
+    pub(super) claim_own_at: Option<Instant>,
     /// The time until which outcomes of earlier calls may still arrive on this link, after the worker has
     /// moved to another owner.
     pub(super) linger_until: Option<Instant>,
-    pub(super) giver: Giver,
-    pub(super) receiver: Receiver,
+    pub(super) sender: HandoverSender,
+    pub(super) receiver: HandoverReceiver,
 
     pub(super) in_flight: InFlight,
     pub(super) boots: Boots,
 
     pub(super) status: NodeStatus,
     /// The worker's most recently reported details.
-    pub(super) said: Said,
+    pub(super) reported: WorkerReport,
     /// The status and fence in the last [`ControlEvent::Status`].
-    told_status: Option<(NodeStatus, Option<Fence>)>,
+    last_emitted_status: Option<(NodeStatus, Option<Fence>)>,
     /// Whether the worker has been sent the standbys to dial if it loses its owner.
     pub(super) knows_standbys: bool,
 }
@@ -97,26 +97,26 @@ impl Proxy {
             session: None,
             role: Role::Worker,
             loss: None,
-            counted: Standing::default(),
+            counted: Presence::default(),
             acting: None,
             claim: Claim::None,
             last_fence: Fence::default(),
             refused_for: None,
-            stands_in_for: None,
-            own_until: None,
+            failover_for: None,
+            claim_own_at: None,
             linger_until: None,
-            giver: Giver::default(),
-            receiver: Receiver::default(),
+            sender: HandoverSender::default(),
+            receiver: HandoverReceiver::default(),
             in_flight: InFlight::default(),
             status: NodeStatus::Connecting,
-            said: Said::default(),
-            told_status: None,
+            reported: WorkerReport::default(),
+            last_emitted_status: None,
             knows_standbys: false,
         }
     }
 
     /// Returns whether the worker is a control node in its role as a worker.
-    pub(crate) fn is_of_control(&self) -> bool {
+    pub(crate) fn is_control_node(&self) -> bool {
         self.role == Role::Control
     }
 
@@ -169,11 +169,11 @@ impl Proxy {
         self.link = Some(link);
         self.loss = None;
         self.claim = Claim::None;
-        (self.refused_for, self.stands_in_for) = (None, None);
-        self.follow_plan(now, owners, fx);
+        (self.refused_for, self.failover_for) = (None, None);
+        self.apply_placement(now, owners, fx);
         if !matches!(self.claim, Claim::Attaching { .. }) {
             // The worker reports its surviving tasks to another control node, not to this one.
-            self.boots.tell_lost(now, fx);
+            self.boots.report_lost_tasks(now, fx);
         }
     }
 
@@ -192,7 +192,7 @@ impl Proxy {
     }
 
     /// Returns whether the worker's wire version supports traced calls.
-    pub(super) fn knows_traces(&self) -> bool {
+    pub(super) fn supports_traces(&self) -> bool {
         self.session.as_ref().is_some_and(|session| session.wire() >= TRACES_SINCE)
     }
 
@@ -204,7 +204,7 @@ impl Proxy {
         end: LinkEnd,
         fx: &mut Effects,
     ) {
-        if self.link.as_ref().is_some_and(|present| present.link == link) {
+        if self.link.as_ref().is_some_and(|current| current.link == link) {
             self.lose(now, end, fx);
         }
     }
@@ -215,14 +215,17 @@ impl Proxy {
         assert!(!planted!("panic-on-loss") || self.in_flight.is_empty(), "calls are still in flight");
         self.in_flight.lose_all(end, fx);
         self.boots.lose();
-        self.boots.tell_lost(now, fx);
-        if self.claim != Claim::SentOn {
+        self.boots.report_lost_tasks(now, fx);
+        if self.claim != Claim::Redirected {
             self.claim = Claim::None;
         }
         self.link = None;
         let stops = left || matches!(self.status, NodeStatus::Stopping | NodeStatus::Stopped);
-        self.loss =
-            Some(Loss { at: now, is_missed: hosted && !stops, returns: hosted && end == LinkEnd::Renewed });
+        self.loss = Some(Loss {
+            at: now,
+            is_missed: hosted && !stops,
+            is_reconnecting: hosted && end == LinkEnd::Renewed,
+        });
         if hosted {
             self.set_status(if left { NodeStatus::Stopped } else { NodeStatus::NotConnected }, fx);
         }
@@ -257,19 +260,19 @@ impl Proxy {
             Message::Stranded(stranded) => self.handle_stranded(now, stranded.owner, owners, fx),
             Message::StandDown(_) => self.stand_down(now, owners, fx),
             Message::Report(report) => self.handle_report(report, fx),
-            Message::Gauge(gauge) => self.said.usage = gauge.usage,
+            Message::Gauge(gauge) => self.reported.usage = gauge.usage,
             Message::Outcome(outcome) => self.handle_outcome(&outcome.id, outcome.outcome, fx),
             Message::Event(event) => return self.handle_event(now, event, fx),
-            Message::Ending(ending) => self.handle_ending(ending, fx),
+            Message::Ending(ending) => self.handle_exit_status(ending, fx),
             other => return Err(Violation::NotPermitted(other.kind())),
         }
         Ok(())
     }
 
     fn handle_report(&mut self, report: Report, fx: &mut Effects) {
-        self.said.tasks = report.tasks;
+        self.reported.tasks = report.tasks;
         if let Some(labels) = report.labels {
-            self.said.labels = labels;
+            self.reported.labels = labels;
             fx.event(ControlEvent::Labelled(self.worker.clone()));
         }
         self.set_status(report.status, fx);
@@ -278,7 +281,7 @@ impl Proxy {
     pub(super) fn set_status(&mut self, status: NodeStatus, fx: &mut Effects) {
         self.status = status;
         let hosted = self.serving().map(|(_, fence, _)| fence);
-        if self.told_status.replace((status, hosted)) == Some((status, hosted)) {
+        if self.last_emitted_status.replace((status, hosted)) == Some((status, hosted)) {
             return;
         }
         fx.event(ControlEvent::Status { worker: self.worker.clone(), status, hosted });
@@ -294,11 +297,12 @@ impl Proxy {
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         let step = match &self.claim {
             Claim::Attaching { retry_at } => *retry_at,
-            Claim::Giving(_, handover) => Some(handover.poll_timeout().unwrap_or(handover.until())),
-            Claim::None | Claim::SentOn | Claim::Active(_) => self.giver.rest_until(),
+            Claim::HandingOver(_, handover) => Some(handover.poll_timeout().unwrap_or(handover.until())),
+            Claim::None | Claim::Redirected | Claim::Active(_) => self.sender.backoff_until(),
         };
-        let (lost, returns) = (self.loss.map(Loss::kept_until), self.loss.and_then(Loss::returns_until));
-        let times = [step, lost, returns, self.linger_until, self.own_until, self.in_flight.poll_timeout()];
+        let (lost, returns) = (self.loss.map(Loss::kept_until), self.loss.and_then(Loss::reconnect_deadline));
+        let times =
+            [step, lost, returns, self.linger_until, self.claim_own_at, self.in_flight.poll_timeout()];
         times.into_iter().flatten().min()
     }
 
@@ -309,29 +313,29 @@ impl Proxy {
             && at <= now
         {
             self.claim = Claim::None;
-            self.follow_plan(now, owners, fx);
+            self.apply_placement(now, owners, fx);
         }
-        self.giver.handle_timeout(now);
+        self.sender.handle_timeout(now);
         if let Some(loss) = &mut self.loss {
-            loss.returns = loss.returns_until().is_some_and(|until| now < until);
+            loss.is_reconnecting = loss.reconnect_deadline().is_some_and(|until| now < until);
         }
         self.claim_own_worker(now, owners, fx);
         // A caller with a later deadline retries at the next owner, with the same call ID.
         if self.linger_until.take_if(|until| *until <= now).is_some() {
             self.in_flight.lose_all(LinkEnd::Lost, fx);
         }
-        self.tend_handover(now, fx);
-        self.tend_session(now, owners, fx);
+        self.handle_handover_timeout(now, fx);
+        self.handle_session_timeout(now, owners, fx);
         self.loss.is_some_and(|loss| loss.kept_until() <= now)
     }
 
     /// Returns whether the proxy can be dropped because its link is lost and it only ever redirected the
     /// worker. A proxy that has seen an offer is kept, because duplicates of the offer may still arrive.
-    pub(crate) fn is_blank(&self) -> bool {
+    pub(crate) fn is_disposable(&self) -> bool {
         // Without a fence, no events of the current boot were followed here.
         self.is_lost()
             && self.last_fence == Fence::default()
             && !self.boots.are_closing()
-            && self.receiver.is_blank()
+            && self.receiver.is_empty()
     }
 }

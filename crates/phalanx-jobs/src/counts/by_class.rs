@@ -12,7 +12,7 @@ const OTHER: &str = "other";
 /// A metric value for each job class, with stable indexes.
 #[derive(Debug)]
 pub(crate) struct ByClass<T> {
-    places: BTreeMap<String, usize>,
+    indexes: BTreeMap<String, usize>,
     values: Vec<(String, T)>,
     /// The index of the last lookup, cached because consecutive calls usually have the same class.
     last: usize,
@@ -22,13 +22,13 @@ pub(crate) struct ByClass<T> {
 
 impl<T> Default for ByClass<T> {
     fn default() -> Self {
-        Self { places: BTreeMap::new(), values: Vec::new(), last: 0, last_static: None }
+        Self { indexes: BTreeMap::new(), values: Vec::new(), last: 0, last_static: None }
     }
 }
 
 impl<T: Default> ByClass<T> {
     /// Returns the stable index of a class's value, inserting the value if necessary.
-    pub(crate) fn place(&mut self, class: &str) -> usize {
+    pub(crate) fn index_of(&mut self, class: &str) -> usize {
         if self.values.get(self.last).is_none_or(|(name, _)| name != class) {
             self.last = self.find(class);
         }
@@ -36,37 +36,37 @@ impl<T: Default> ByClass<T> {
     }
 
     /// Returns the index for a static class name. A repeated lookup compares only pointers, not strings.
-    pub(crate) fn place_static(&mut self, class: &'static str) -> usize {
+    pub(crate) fn index_of_static(&mut self, class: &'static str) -> usize {
         match self.last_static {
-            Some((last, place)) if std::ptr::eq(last, class) => place,
+            Some((last, index)) if std::ptr::eq(last, class) => index,
             _ => {
-                let place = self.place(class);
-                self.last_static = Some((class, place));
-                place
+                let index = self.index_of(class);
+                self.last_static = Some((class, index));
+                index
             }
         }
     }
 
     fn find(&mut self, class: &str) -> usize {
-        if let Some(place) = self.places.get(class) {
-            return *place;
+        if let Some(index) = self.indexes.get(class) {
+            return *index;
         }
-        let class = if self.places.len() < CLASSES_MAX { class } else { OTHER };
-        *self.places.entry(class.to_owned()).or_insert_with(|| {
+        let class = if self.indexes.len() < CLASSES_MAX { class } else { OTHER };
+        *self.indexes.entry(class.to_owned()).or_insert_with(|| {
             self.values.push((class.to_owned(), T::default()));
             self.values.len() - 1
         })
     }
 
     /// Returns the value at `index`.
-    pub(crate) fn at(&mut self, place: usize) -> Option<&mut T> {
-        self.values.get_mut(place).map(|(_, value)| value)
+    pub(crate) fn at(&mut self, index: usize) -> Option<&mut T> {
+        self.values.get_mut(index).map(|(_, value)| value)
     }
 
     /// Returns the value of a class, inserting it if necessary.
-    pub(crate) fn of(&mut self, class: &str) -> &mut T {
-        let place = self.place(class);
-        &mut self.values[place].1
+    pub(crate) fn entry(&mut self, class: &str) -> &mut T {
+        let index = self.index_of(class);
+        &mut self.values[index].1
     }
 
     /// Iterates over the classes and their values.
@@ -80,19 +80,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_classes_above_the_cap_share_one_value() {
+    fn classes_beyond_limit_share_one_value() {
         let mut counts = ByClass::<u64>::default();
         for round in 1..=2 {
             for class in 0..CLASSES_MAX + 10 {
-                *counts.of(&format!("c{class}")) += 1;
+                *counts.entry(&format!("c{class}")) += 1;
             }
             assert_eq!(counts.iter().count(), CLASSES_MAX + 1);
-            assert_eq!((*counts.of("c7"), *counts.of("other")), (round, 10 * round));
+            assert_eq!((*counts.entry("c7"), *counts.entry("other")), (round, 10 * round));
         }
-        let place = counts.place("c3");
-        assert_eq!([counts.place_static("c3"), counts.place_static("c3")], [place; 2]);
-        assert_ne!(counts.place_static("c4"), place);
-        assert_eq!(counts.at(place), Some(&mut 2));
+        let index = counts.index_of("c3");
+        assert_eq!([counts.index_of_static("c3"), counts.index_of_static("c3")], [index; 2]);
+        assert_ne!(counts.index_of_static("c4"), index);
+        assert_eq!(counts.at(index), Some(&mut 2));
         assert_eq!(counts.at(1_000), None);
     }
 }

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::time::Instant;
 
-use super::told::CallCounts;
+use super::snapshot::CallCounts;
 use super::{ByClass, ControlCounts};
 use crate::outcome::Outcome;
 use crate::wire::Verb;
@@ -18,9 +18,9 @@ pub(crate) struct CallTally([ByClass<CallCounts>; KINDS.len()]);
 
 /// An in-flight call's start time and the counter that it will be added to.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Timed {
+pub(crate) struct CallTimer {
     kind: u32,
-    place: u32,
+    index: u32,
     since: Instant,
 }
 
@@ -29,7 +29,7 @@ impl Default for CallTally {
     fn default() -> Self {
         let mut kinds: [ByClass<CallCounts>; KINDS.len()] = Default::default();
         for kind in &mut kinds[2..] {
-            kind.place("");
+            kind.index_of("");
         }
         Self(kinds)
     }
@@ -37,7 +37,7 @@ impl Default for CallTally {
 
 impl CallTally {
     /// Starts timing a call.
-    pub(crate) fn begin(&mut self, now: Instant, verb: &Verb) -> Timed {
+    pub(crate) fn begin(&mut self, now: Instant, verb: &Verb) -> CallTimer {
         const NO_CLASS: &Cow<'static, str> = &Cow::Borrowed("");
         let (kind, class) = match verb {
             Verb::Request { class, .. } => (0, &class.name),
@@ -48,16 +48,16 @@ impl CallTally {
             Verb::Kill { .. } => (5, NO_CLASS),
         };
         let classes = &mut self.0[kind as usize];
-        let place = match class {
-            Cow::Borrowed(name) => classes.place_static(name),
-            Cow::Owned(name) => classes.place(name),
+        let index = match class {
+            Cow::Borrowed(name) => classes.index_of_static(name),
+            Cow::Owned(name) => classes.index_of(name),
         };
-        Timed { kind, place: place as u32, since: now }
+        CallTimer { kind, index: index as u32, since: now }
     }
 
     /// Records a finished call's outcome and duration.
-    pub(crate) fn end(&mut self, now: Instant, call: Timed, outcome: &Outcome) {
-        let Some(counts) = self.0[call.kind as usize].at(call.place as usize) else { return };
+    pub(crate) fn end(&mut self, now: Instant, call: CallTimer, outcome: &Outcome) {
+        let Some(counts) = self.0[call.kind as usize].at(call.index as usize) else { return };
         match outcome {
             Outcome::Done(_) => counts.done += 1,
             Outcome::Failed(_) => counts.failed += 1,
@@ -69,7 +69,7 @@ impl CallTally {
     }
 
     /// Adds this shard's call metrics to `counts`.
-    pub(crate) fn tell(&self, counts: &mut ControlCounts) {
+    pub(crate) fn collect(&self, counts: &mut ControlCounts) {
         for (kind, classes) in KINDS.into_iter().zip(&self.0) {
             for (class, calls) in classes.iter() {
                 counts.calls.entry((kind, class.to_owned())).or_default().add(calls);
@@ -90,7 +90,7 @@ mod tests {
     use crate::wire::ClassId;
 
     #[test]
-    fn calls_count_by_class_and_end() {
+    fn calls_are_counted_by_class_and_outcome() {
         let (mut tally, now) = (CallTally::default(), Instant::now());
         let request = |name: &'static str| {
             let class = ClassId { name: name.into(), version: 1 };
@@ -104,16 +104,19 @@ mod tests {
             let call = tally.begin(now, &request(class));
             tally.end(now + Duration::from_millis(3), call, &outcome);
         }
-        let mut told = ControlCounts::default();
-        tally.tell(&mut told);
-        let kinds: Vec<&str> = told.calls.keys().map(|(kind, _)| *kind).collect();
+        let mut counts = ControlCounts::default();
+        tally.collect(&mut counts);
+        let kinds: Vec<&str> = counts.calls.keys().map(|(kind, _)| *kind).collect();
         assert_eq!(
             kinds,
             ["command", "kill", "output", "request", "request", "stop"],
             "classless kinds are present before their first call"
         );
-        let of = |class: &str| &told.calls[&("request", class.to_owned())];
-        assert_eq!((of("a").done, of("a").unknown, of("b").done, of("b").unknown), (2, 0, 0, 1));
-        assert_eq!(of("a").durations.sum(), Duration::from_millis(6));
+        let requests = |class: &str| &counts.calls[&("request", class.to_owned())];
+        assert_eq!(
+            (requests("a").done, requests("a").unknown, requests("b").done, requests("b").unknown),
+            (2, 0, 0, 1)
+        );
+        assert_eq!(requests("a").durations.sum(), Duration::from_millis(6));
     }
 }

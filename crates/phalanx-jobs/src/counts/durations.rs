@@ -5,7 +5,7 @@ use std::time::Duration;
 const SECOND: u64 = 1_000_000_000;
 
 /// The bucket bounds for calls in nanoseconds, from the latency of a local call to the default deadline.
-const CALL_STEPS: &[u64] = &[
+const CALL_BUCKETS: &[u64] = &[
     100_000,
     250_000,
     500_000,
@@ -26,7 +26,7 @@ const CALL_STEPS: &[u64] = &[
 ];
 
 /// The bucket bounds for tasks in nanoseconds, from 100 ms to one day.
-const TASK_STEPS: &[u64] = &[
+const TASK_BUCKETS: &[u64] = &[
     SECOND / 10,
     SECOND,
     10 * SECOND,
@@ -42,9 +42,9 @@ const TASK_STEPS: &[u64] = &[
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Durations {
     /// The upper bounds of the buckets, in nanoseconds.
-    steps: &'static [u64],
+    buckets: &'static [u64],
     /// The non-cumulative count of each bucket, followed by the count of durations above the highest bound.
-    counts: [u64; CALL_STEPS.len() + 1],
+    counts: [u64; CALL_BUCKETS.len() + 1],
     /// The sum of all durations, in nanoseconds.
     sum: u128,
 }
@@ -59,13 +59,13 @@ impl Durations {
     /// Creates an empty histogram with buckets from 100 µs to 30 s.
     #[must_use]
     pub fn of_calls() -> Self {
-        Self { steps: CALL_STEPS, counts: [0; CALL_STEPS.len() + 1], sum: 0 }
+        Self { buckets: CALL_BUCKETS, counts: [0; CALL_BUCKETS.len() + 1], sum: 0 }
     }
 
     /// Creates an empty histogram with buckets from 100 ms to one day.
     #[must_use]
     pub fn of_tasks() -> Self {
-        Self { steps: TASK_STEPS, ..Self::of_calls() }
+        Self { buckets: TASK_BUCKETS, ..Self::of_calls() }
     }
 
     /// Records one duration.
@@ -73,14 +73,14 @@ impl Durations {
         // This runs for every call, so use 64-bit arithmetic, which covers 584 years.
         let nanoseconds = took.as_secs().saturating_mul(SECOND).saturating_add(took.subsec_nanos().into());
         // A linear search is fast because most durations are short.
-        let within = self.steps.iter().position(|step| nanoseconds <= *step);
-        self.counts[within.unwrap_or(self.steps.len())] += 1;
+        let within = self.buckets.iter().position(|step| nanoseconds <= *step);
+        self.counts[within.unwrap_or(self.buckets.len())] += 1;
         self.sum += u128::from(nanoseconds);
     }
 
     /// Adds the counts of another histogram, which must have the same buckets.
     pub fn add(&mut self, other: &Self) {
-        debug_assert_eq!(self.steps, other.steps, "the histograms have different buckets");
+        debug_assert_eq!(self.buckets, other.buckets, "the histograms have different buckets");
         for (count, more) in self.counts.iter_mut().zip(other.counts) {
             *count += more;
         }
@@ -90,7 +90,7 @@ impl Durations {
     /// Iterates over the buckets, yielding each upper bound with its cumulative count.
     pub fn steps(&self) -> impl Iterator<Item = (Duration, u64)> {
         let mut sum = 0;
-        self.steps.iter().zip(self.counts).map(move |(step, count)| {
+        self.buckets.iter().zip(self.counts).map(move |(step, count)| {
             sum += count;
             (Duration::from_nanos(*step), sum)
         })
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_one_is_within_its_step_and_all_greater_ones() {
+    fn bucket_counts_are_cumulative() {
         let mut calls = Durations::of_calls();
         for milliseconds in [0, 1, 2, 40_000] {
             calls.note(Duration::from_millis(milliseconds));

@@ -9,15 +9,15 @@ mod durations;
 mod reasons;
 #[cfg(feature = "tokio")]
 mod request;
-mod told;
+mod snapshot;
 
 pub(crate) use by_class::ByClass;
 #[cfg(feature = "tokio")]
-pub(crate) use calls::{CallTally, Timed};
+pub(crate) use calls::{CallTally, CallTimer};
 pub use durations::Durations;
 #[cfg(feature = "tokio")]
-pub(crate) use reasons::{REASONS, reason_word};
+pub(crate) use reasons::{REASONS, reason_label};
 #[cfg(feature = "tokio")]
 pub use request::RequestCounts;
-pub(crate) use told::TaskDurations;
-pub use told::{CallCounts, ControlCounts, HandoverCounts, TransferCounts, WorkerCounts};
+pub(crate) use snapshot::TaskDurations;
+pub use snapshot::{CallCounts, ControlCounts, HandoverCounts, TransferCounts, WorkerCounts};

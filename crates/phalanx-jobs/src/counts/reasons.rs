@@ -38,7 +38,7 @@ pub(crate) const REASONS: &[&str] = &[
 ];
 
 /// Returns the metric label for `reason`, which is one of [`REASONS`].
-pub(crate) fn reason_word(reason: &Reason) -> &'static str {
+pub(crate) fn reason_label(reason: &Reason) -> &'static str {
     match reason {
         Reason::NotFound => "not_found",
         Reason::NotConnected => "not_connected",

@@ -18,13 +18,13 @@ pub struct RequestCounts {
 impl RequestCounts {
     /// Records a request's start and end on both the control node and the worker, as the I/O drivers do.
     pub fn count(&mut self, begin: Instant, end: Instant, verb: &Verb, outcome: &Outcome) {
-        let timed = self.calls.begin(begin, verb);
+        let timer = self.calls.begin(begin, verb);
         if let Verb::Request { class: ClassId { name: Cow::Borrowed(name), .. }, .. } = verb {
-            let place = self.handlers.place_static(name);
-            if let Some(durations) = self.handlers.at(place) {
+            let index = self.handlers.index_of_static(name);
+            if let Some(durations) = self.handlers.at(index) {
                 durations.note(end.saturating_duration_since(begin));
             }
         }
-        self.calls.end(end, timed, outcome);
+        self.calls.end(end, timer, outcome);
     }
 }

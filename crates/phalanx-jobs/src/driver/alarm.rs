@@ -49,7 +49,7 @@ mod tests {
     use crate::driver::now;
 
     #[tokio::test(start_paused = true)]
-    async fn it_rings_at_the_earliest_time_and_again_when_it_is_set_anew() {
+    async fn fires_at_earliest_time_and_can_be_rearmed() {
         let (start, seconds) = (now(), Duration::from_secs);
         let mut alarm = Alarm::default();
         assert!(alarm.wait().now_or_never().is_none(), "an unset alarm does not fire");

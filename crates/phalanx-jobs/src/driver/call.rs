@@ -10,7 +10,7 @@ use tokio::sync::mpsc::error::{SendError, TrySendError};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{timeout, timeout_at};
 
-use super::called::Called;
+use super::call_result::CallResult;
 use super::control::ControlService;
 use super::fetch::Fetch;
 use super::gateway::Gateway;
@@ -25,16 +25,16 @@ use crate::wire::{CallId, Forward, ForwardCancel, Receipt, TaskId, Verb};
 
 /// The point at which a handle's calls enter the cluster.
 #[derive(Clone)]
-pub(super) enum Entrance {
+pub(super) enum EntryPoint {
     /// Calls enter at this control node.
     Control(ControlService),
     /// Calls enter through a gateway, because this process is not a control node.
     Gateway(Gateway),
     /// Calls enter at the inner entry point and belong to this trace.
-    InTrace(Box<(TraceParent, Entrance)>),
+    InTrace(Box<(TraceParent, EntryPoint)>),
 }
 
-impl Entrance {
+impl EntryPoint {
     /// Returns whether the entry point is disconnected and accepts no more calls.
     pub(super) fn is_lost(&self) -> bool {
         match self {
@@ -56,7 +56,7 @@ impl Entrance {
     pub(super) fn in_trace(self, trace: TraceParent) -> Self {
         match self {
             Self::InTrace(traced) => Self::InTrace(Box::new((trace, traced.1))),
-            entrance => Self::InTrace(Box::new((trace, entrance))),
+            entry_point => Self::InTrace(Box::new((trace, entry_point))),
         }
     }
 
@@ -67,7 +67,7 @@ impl Entrance {
         verb: &Verb,
         bound: Option<Generation>,
         options: &CallOptions,
-    ) -> Called {
+    ) -> CallResult {
         let mut attempts = Attempts::new(now(), options, bound.is_some());
         self.call_in(worker, verb, bound, &mut attempts).await
     }
@@ -79,7 +79,7 @@ impl Entrance {
         verb: &Verb,
         bound: Option<Generation>,
         attempts: &mut Attempts,
-    ) -> Called {
+    ) -> CallResult {
         match self {
             Self::Control(service) => service.call_in(worker, verb, bound, attempts).await,
             // Boxed to keep the future small for calls made directly on a control node.
@@ -157,16 +157,16 @@ impl Drop for CancelOnDrop<'_> {
 
 /// Reserves a slot in a driver's inbox, which usually succeeds immediately. The error is the outcome for a
 /// call that gets no slot by `until`.
-async fn place<T>(inbox: &mpsc::Sender<T>, until: Instant) -> Result<mpsc::Permit<'_, T>, Outcome> {
+async fn reserve_slot<T>(inbox: &mpsc::Sender<T>, until: Instant) -> Result<mpsc::Permit<'_, T>, Outcome> {
     // Build the outcome lazily, to keep it out of every call's future.
     let shutting_down = |_| Outcome::NotExecuted(Reason::ShuttingDown);
     match inbox.try_reserve() {
-        Ok(place) => Ok(place),
+        Ok(permit) => Ok(permit),
         Err(TrySendError::Closed(())) => Err(shutting_down(SendError(()))),
         Err(TrySendError::Full(())) => {
             // Boxed because most calls never wait here.
             match Box::pin(timeout_at(until.into(), inbox.reserve())).await {
-                Ok(place) => place.map_err(shutting_down),
+                Ok(permit) => permit.map_err(shutting_down),
                 Err(_) => Err(Outcome::Unknown(Reason::DeadlineExceeded)),
             }
         }
@@ -190,14 +190,14 @@ impl ControlService {
         verb: &Verb,
         bound: Option<Generation>,
         attempts: &mut Attempts,
-    ) -> Called {
-        let (mut id, mut stamped) = (self.new_id(), bound);
+    ) -> CallResult {
+        let (mut id, mut target_generation) = (self.new_id(), bound);
         attempts.trace.begin(self.0.tracer.as_ref(), worker, verb);
         // The control node that was tried last, and the worker's last known location in the directory.
         let (mut tried, mut known) = (None, None);
-        let mut looked_again = false;
+        let mut lookup_repeated = false;
         // When the worker was last known to be connected.
-        let mut there_at = attempts.last();
+        let mut last_seen = attempts.last();
         loop {
             let until = attempts.deadline() + DEADLINE_GRACE;
             let located = match self.known_location(worker) {
@@ -207,13 +207,13 @@ impl ControlService {
             let outcome = match located {
                 Err(reason) => Outcome::NotExecuted(reason),
                 Ok((owner, generation)) => {
-                    there_at = if known.is_some() { now() } else { there_at };
-                    let generation = *stamped.get_or_insert(generation);
+                    last_seen = if known.is_some() { now() } else { last_seen };
+                    let generation = *target_generation.get_or_insert(generation);
                     let outcome = self.attempt(worker, &owner, &id, generation, verb, attempts).await;
                     tried = Some(owner);
-                    if outcome == Outcome::NotExecuted(Reason::NotConnected) && !looked_again {
+                    if outcome == Outcome::NotExecuted(Reason::NotConnected) && !lookup_repeated {
                         // The cached host has lost the worker, which another node may host by now.
-                        looked_again = true;
+                        lookup_repeated = true;
                         self.cache_location(worker, None);
                         continue;
                     }
@@ -222,42 +222,42 @@ impl ControlService {
             };
             let ended_at = now();
             // An unknown outcome means that the call reached the worker.
-            there_at = if matches!(outcome, Outcome::Unknown(_)) { ended_at } else { there_at };
-            if is_absent(&outcome) && self.note_absence(worker, there_at, tried.as_ref(), attempts) {
-                return self.given_up(id, verb, attempts);
+            last_seen = if matches!(outcome, Outcome::Unknown(_)) { ended_at } else { last_seen };
+            if is_absent(&outcome) && self.record_absence(worker, last_seen, tried.as_ref(), attempts) {
+                return self.fail_forgotten(id, verb, attempts);
             }
             let next = attempts.handle(ended_at, outcome);
-            self.0.callers.note(&next);
-            self.note_answer(worker, &next);
+            self.0.callers.record(&next);
+            self.invalidate_location_on_failure(worker, &next);
             match next {
                 Next::Finish(outcome) => {
                     attempts.trace.end(&outcome);
-                    return Called { id, generation: stamped, outcome };
+                    return CallResult { id, generation: target_generation, outcome };
                 }
                 // Boxed because most calls never wait for their worker.
-                Next::Again { pause } => {
-                    known = Some(Box::pin(self.wait_for_worker(worker, known, ended_at, pause)).await);
+                Next::Retry { backoff } => {
+                    known = Some(Box::pin(self.wait_for_worker(worker, known, ended_at, backoff)).await);
                 }
-                Next::Afresh => (id, stamped) = (self.new_id(), bound),
+                Next::RetryWithNewId => (id, target_generation) = (self.new_id(), bound),
             }
         }
     }
 
     /// Returns the result of a call to a worker that an operator has declared dead.
-    fn given_up(&self, id: CallId, verb: &Verb, attempts: &mut Attempts) -> Called {
+    fn fail_forgotten(&self, id: CallId, verb: &Verb, attempts: &mut Attempts) -> CallResult {
         let outcome = match verb {
             // Respond as a later boot of the worker would for an unknown task.
             Verb::Output { .. } => Outcome::NotExecuted(Reason::NoSuchTask),
             _ if attempts.is_in_doubt() => Outcome::Unknown(Reason::NotFound),
             _ => Outcome::NotExecuted(Reason::NotFound),
         };
-        self.0.callers.note_end(&outcome);
+        self.0.callers.record_outcome(&outcome);
         attempts.trace.end(&outcome);
-        Called { id, generation: None, outcome }
+        CallResult { id, generation: None, outcome }
     }
 
     /// Invalidates the worker's cached location unless the worker responded.
-    fn note_answer(&self, worker: &NodeId, next: &Next) {
+    fn invalidate_location_on_failure(&self, worker: &NodeId, next: &Next) {
         if !matches!(next, Next::Finish(Outcome::Done(_) | Outcome::Failed(_) | Outcome::Aborted(_))) {
             self.cache_location(worker, None);
         }
@@ -265,17 +265,17 @@ impl ControlService {
 
     /// Records whether the `tried` control node is alive after the worker was not found. Returns whether an
     /// operator has declared the worker dead since `last_seen`.
-    fn note_absence(
+    fn record_absence(
         &self,
         worker: &NodeId,
-        there_at: Instant,
+        last_seen: Instant,
         tried: Option<&NodeId>,
         attempts: &mut Attempts,
     ) -> bool {
         if let Some(host) = tried {
             attempts.note_host(!self.owners().is_down(host));
         }
-        self.0.given_up.has(worker, there_at)
+        self.0.forgotten.has(worker, last_seen)
     }
 
     /// Waits up to `backoff` for the directory to show a location other than `known`, or for the worker to be
@@ -285,16 +285,16 @@ impl ControlService {
         worker: &NodeId,
         known: Option<Option<NodeId>>,
         since: Instant,
-        pause: Duration,
+        backoff: Duration,
     ) -> Option<NodeId> {
         let directory = &self.0.directory;
         let known = known.unwrap_or_else(|| directory.location(worker));
         // The caller looks up the worker again in every case.
-        let _ = timeout(pause, async {
+        let _ = timeout(backoff, async {
             tokio::select! {
                 biased;
                 () = directory.moved(worker, known.as_ref()) => {}
-                () = self.0.given_up.wait(worker, since) => {}
+                () = self.0.forgotten.wait(worker, since) => {}
             }
         })
         .await;
@@ -316,20 +316,20 @@ impl ControlService {
         let until = deadline + DEADLINE_GRACE;
         // Build the call only after a slot is reserved, to keep this future small.
         let call = || ProxyCall { id: id.clone(), generation, deadline, verb: verb.clone() };
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         if *owner == self.0.boot.node {
-            match place(self.0.local.shard(worker), until).await {
-                Ok(place) => {
+            match reserve_slot(self.0.local.shard(worker), until).await {
+                Ok(permit) => {
                     let reply = Reply::Caller(reply).in_trace(attempts.trace.get());
-                    place.send(shard::Input::Call(worker.clone(), call(), reply));
+                    permit.send(shard::Input::Call(worker.clone(), call(), reply));
                 }
                 Err(outcome) => return outcome,
             }
         } else {
-            match place(&self.0.peers, until).await {
-                Ok(place) => {
+            match reserve_slot(&self.0.peers, until).await {
+                Ok(permit) => {
                     let (control, forward) = (owner.clone(), forward(worker, call()));
-                    place.send(match attempts.trace.get() {
+                    permit.send(match attempts.trace.get() {
                         None => peers::Input::Forward { control, forward, deadline, reply },
                         Some(trace) => peers::Input::TracedForward(Box::new(peers::TracedForward {
                             control,
@@ -344,7 +344,7 @@ impl ControlService {
             }
         }
         let mut cancel = CancelOnDrop { service: self, owner, call: Some((worker, id)) };
-        let outcome = answer.await.unwrap_or(Outcome::Unknown(Reason::ShuttingDown));
+        let outcome = response.await.unwrap_or(Outcome::Unknown(Reason::ShuttingDown));
         cancel.call = None;
         outcome
     }

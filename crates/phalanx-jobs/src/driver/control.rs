@@ -9,20 +9,20 @@ use futures_util::future::join_all;
 use phalanx_base::{Boot, Generation, NodeId, Role, Spawn, TraceParent};
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
-use super::counting::CallerCounts;
-use super::endings::Endings;
-use super::given_up::GivenUp;
+use super::counters::CallerCounts;
+use super::exit_statuses::ExitStatuses;
+use super::forgotten_workers::ForgottenWorkers;
 use super::locations::Locations;
 use super::peers::relay::{self, LinkNumbers};
 use super::shard::{Shard, ShardSettings};
-use super::shards::Local;
+use super::shards::LocalShards;
 use super::worker_change::WorkerChange;
 use super::worker_info::WorkerInfo;
 use super::{INBOX_MAX, mass, now, peers, shard};
 use crate::carrier::{Carrier, Stream};
 use crate::config::Config;
 use crate::control::{LinkEnd, LossCounts};
-use crate::ending::TaskEnding;
+use crate::exit_status::TaskEnding;
 use crate::ownership::{Directory, Owners};
 use crate::registry::EventHandlers;
 use crate::session::LinkNumber;
@@ -34,7 +34,7 @@ const CHANGES_MAX: usize = 4_096;
 
 /// How long a roster counts as recently changed. This is shorter than a call's default retry timeout, so that
 /// a call to an unknown worker eventually fails as not found.
-const NEW_ROSTER: Duration = Duration::from_secs(3);
+const ROSTER_SETTLE_TIME: Duration = Duration::from_secs(3);
 
 /// The settings and dependencies of a [`ControlService`].
 pub struct ControlConfig {
@@ -57,7 +57,7 @@ pub struct ControlConfig {
 
 pub(super) struct Inner {
     pub(super) boot: Boot,
-    pub(super) local: Local,
+    pub(super) local: LocalShards,
     pub(super) peers: mpsc::Sender<peers::Input>,
     pub(super) relayed_links: LinkNumbers,
     spawn: Arc<dyn Spawn>,
@@ -66,14 +66,14 @@ pub(super) struct Inner {
     roster_since: Mutex<Instant>,
     mass_failure: watch::Receiver<bool>,
     changes: broadcast::Sender<WorkerChange>,
-    endings: Arc<Endings>,
+    exit_statuses: Arc<ExitStatuses>,
     sequence: AtomicU64,
     /// A cache of worker locations. Stale entries are harmless, because the owner validates every call.
     pub(super) locations: Mutex<Locations>,
     pub(super) directory: Arc<dyn Directory>,
-    pub(super) given_up: GivenUp,
+    pub(super) forgotten: ForgottenWorkers,
     /// The number of times that another control node was asked whether it hosts a worker.
-    pub(super) locations_asked: AtomicU64,
+    pub(super) location_lookups: AtomicU64,
     pub(super) callers: CallerCounts,
     pub(super) tracer: Option<Arc<dyn Tracer>>,
 }
@@ -95,7 +95,7 @@ impl ControlService {
         let ControlConfig { boot, config, shards, handlers, owners, directory, spawn } = settings;
         let (changes, _) = broadcast::channel(CHANGES_MAX);
         let (peers, inbox) = mpsc::channel(INBOX_MAX);
-        let endings = Arc::<Endings>::default();
+        let exit_statuses = Arc::<ExitStatuses>::default();
         let count = shards.max(1);
         let (losses, losses_receiver) = watch::channel(vec![LossCounts::default(); count]);
         let shards: Vec<mpsc::Sender<shard::Input>> = (0..count)
@@ -107,7 +107,7 @@ impl ControlService {
                     handlers: handlers.clone(),
                     spawn: spawn.clone(),
                     changes: changes.clone(),
-                    endings: endings.clone(),
+                    exit_statuses: exit_statuses.clone(),
                     shards: count,
                     losses: (number, losses.clone()),
                     peers: peers.downgrade(),
@@ -117,13 +117,13 @@ impl ControlService {
                 sender
             })
             .collect();
-        let local = Local { shards: shards.into() };
+        let local = LocalShards { shards: shards.into() };
         spawn.spawn(Box::pin(peers::Peers::new(local.clone(), inbox).run()));
         let (mass_sender, mass_failure) = watch::channel(false);
         spawn.spawn(Box::pin(mass::follow(losses_receiver, changes.downgrade(), mass_sender)));
-        let (owners, followed) = watch::channel(owners);
+        let (owners, owners_receiver) = watch::channel(owners);
         let relayed_links = LinkNumbers::default();
-        spawn.spawn(Box::pin(relay::maintain(followed, peers.downgrade(), relayed_links.clone())));
+        spawn.spawn(Box::pin(relay::maintain(owners_receiver, peers.downgrade(), relayed_links.clone())));
         Self(Arc::new(Inner {
             boot,
             local,
@@ -134,12 +134,12 @@ impl ControlService {
             roster_since: Mutex::new(now()),
             mass_failure,
             changes,
-            endings,
+            exit_statuses,
             sequence: AtomicU64::new(1),
             locations: Mutex::default(),
             directory,
-            given_up: GivenUp::default(),
-            locations_asked: AtomicU64::new(0),
+            forgotten: ForgottenWorkers::default(),
+            location_lookups: AtomicU64::new(0),
             callers: CallerCounts::default(),
             tracer,
         }))
@@ -171,14 +171,14 @@ impl ControlService {
     /// Waits until this node has no calls in flight and hosts no worker that belongs to another owner, so
     /// that it can leave. Use this once its [`Owners`] report that it is leaving. Cancellation safe.
     pub async fn handed_over(&self) {
-        let asked = self.0.local.shards().map(|shard| async move {
-            let (reply, answer) = oneshot::channel();
+        let requests = self.0.local.shards().map(|shard| async move {
+            let (reply, response) = oneshot::channel();
             // A stopped shard has nothing left to hand over.
-            if shard.send(shard::Input::WhenEmptyHanded(reply)).await.is_ok() {
-                let _ = answer.await;
+            if shard.send(shard::Input::WhenDrained(reply)).await.is_ok() {
+                let _ = response.await;
             }
         });
-        join_all(asked).await;
+        join_all(requests).await;
     }
 
     /// Immediately releases every worker that has another owner, because this node must leave. Events that
@@ -202,12 +202,12 @@ impl ControlService {
 
     /// Returns the workers that this node hosts or was recently connected to, sorted by name.
     pub async fn workers(&self) -> Vec<WorkerInfo> {
-        let asked = self.0.local.shards.iter().map(|shard| async move {
-            let (reply, answer) = oneshot::channel();
+        let requests = self.0.local.shards.iter().map(|shard| async move {
+            let (reply, response) = oneshot::channel();
             shard.send(shard::Input::Workers(reply)).await.ok()?;
-            answer.await.ok()
+            response.await.ok()
         });
-        let mut workers: Vec<WorkerInfo> = join_all(asked)
+        let mut workers: Vec<WorkerInfo> = join_all(requests)
             .await
             .into_iter()
             .flatten()
@@ -222,13 +222,13 @@ impl ControlService {
     /// waiting for the worker, fail immediately, and the worker no longer counts as missing. Other control
     /// nodes are not affected.
     pub async fn forget(&self, worker: &NodeId) -> crate::Forgotten {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         // A stopped service reports the worker as unknown.
         let _ = self.0.local.shard(worker).send(shard::Input::Forget(worker.clone(), reply)).await;
-        let forgotten = answer.await.unwrap_or(crate::Forgotten::Unknown);
+        let forgotten = response.await.unwrap_or(crate::Forgotten::Unknown);
         if forgotten != crate::Forgotten::Connected {
             self.cache_location(worker, None);
-            self.0.given_up.note(now(), worker);
+            self.0.forgotten.insert(now(), worker);
         }
         forgotten
     }
@@ -238,7 +238,7 @@ impl ControlService {
     /// recently.
     #[must_use]
     pub fn locations_asked(&self) -> u64 {
-        self.0.locations_asked.load(Ordering::Relaxed)
+        self.0.location_lookups.load(Ordering::Relaxed)
     }
 
     /// Subscribes to changes of the workers that this node hosts. A subscriber that lags is notified of how
@@ -266,7 +266,7 @@ impl ControlService {
     /// than version 0.1.2.
     #[must_use]
     pub fn task_ending(&self, worker: &NodeId, task: &TaskId) -> Option<TaskEnding> {
-        self.0.endings.find(worker, task)
+        self.0.exit_statuses.find(worker, task)
     }
 
     /// Returns the caller's current trace, which a call made from here would join. Pass it to
@@ -291,9 +291,9 @@ impl ControlService {
 
     /// Returns whether this node has just started or its roster has just changed. A worker with no known host
     /// may then be hosted by a control node that this one has not contacted yet.
-    pub(super) fn knows_little(&self) -> bool {
+    pub(super) fn has_new_roster(&self) -> bool {
         let since = *self.0.roster_since.lock().unwrap_or_else(PoisonError::into_inner);
-        now().saturating_duration_since(since) < NEW_ROSTER
+        now().saturating_duration_since(since) < ROSTER_SETTLE_TIME
     }
 
     /// Returns a call ID that is unique within this boot.
@@ -306,6 +306,6 @@ impl ControlService {
     }
 
     pub(super) fn cache_location(&self, worker: &NodeId, location: Option<(NodeId, Generation)>) {
-        self.0.locations.lock().unwrap_or_else(PoisonError::into_inner).keep(worker, location);
+        self.0.locations.lock().unwrap_or_else(PoisonError::into_inner).set(worker, location);
     }
 }

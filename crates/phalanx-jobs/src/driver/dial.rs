@@ -29,10 +29,10 @@ pub trait Dial: Send + Sync + 'static {
 }
 
 /// A worker's search for its owner: the [`Finder`] that chooses targets, and the dials in flight.
-pub(super) struct Search {
+pub(super) struct OwnerSearch {
     pub(super) finder: Finder,
     dial: Arc<dyn Dial>,
-    under_way: FuturesUnordered<BoxFuture<'static, News>>,
+    in_flight: FuturesUnordered<BoxFuture<'static, DialEvent>>,
 }
 
 /// A dial in flight.
@@ -43,34 +43,34 @@ struct Attempt {
 }
 
 /// A progress report from a dial.
-enum News {
+enum DialEvent {
     /// The dial's `answered` flag has changed, and the dial continues.
     Answered(Attempt),
     Ended(Target, Dialled),
 }
 
 impl Attempt {
-    async fn next(mut self) -> News {
+    async fn next(mut self) -> DialEvent {
         tokio::select! {
             biased;
-            outcome = &mut self.dialling => News::Ended(self.target, outcome),
-            Ok(()) = self.answered.changed() => News::Answered(self),
+            outcome = &mut self.dialling => DialEvent::Ended(self.target, outcome),
+            Ok(()) = self.answered.changed() => DialEvent::Answered(self),
         }
     }
 }
 
-impl Search {
+impl OwnerSearch {
     pub(super) fn new(config: FinderConfig, seed: u64, dial: Arc<dyn Dial>) -> Self {
         let finder = Finder::new(config, seed, now(), dial.last_owner());
-        Self { finder, dial, under_way: FuturesUnordered::new() }
+        Self { finder, dial, in_flight: FuturesUnordered::new() }
     }
 
     /// Starts the next dial that the finder requests. Returns whether there was one.
     pub(super) fn begin(&mut self) -> bool {
         let Some(target) = self.finder.poll_dial(now()) else { return false };
-        let (told, answered) = watch::channel(false);
-        let dialling = self.dial.dial(target.clone(), told);
-        self.under_way.push(Box::pin(Attempt { target, dialling, answered }.next()));
+        let (answered_sender, answered) = watch::channel(false);
+        let dialling = self.dial.dial(target.clone(), answered_sender);
+        self.in_flight.push(Box::pin(Attempt { target, dialling, answered }.next()));
         true
     }
 
@@ -98,15 +98,15 @@ impl Search {
 
 /// Waits for the next dial event and passes it to the finder. Never completes if no dial is in flight.
 /// Cancellation safe.
-pub(super) async fn follow(search: &mut Option<Search>) {
-    let Some(Search { finder, under_way, .. }) = search else { return std::future::pending().await };
-    match under_way.next().await {
-        Some(News::Answered(mut attempt)) => {
+pub(super) async fn follow(search: &mut Option<OwnerSearch>) {
+    let Some(OwnerSearch { finder, in_flight, .. }) = search else { return std::future::pending().await };
+    match in_flight.next().await {
+        Some(DialEvent::Answered(mut attempt)) => {
             let is_answered = *attempt.answered.borrow_and_update();
             finder.handle_answered(&attempt.target, is_answered);
-            under_way.push(Box::pin(attempt.next()));
+            in_flight.push(Box::pin(attempt.next()));
         }
-        Some(News::Ended(target, outcome)) => finder.handle_dialled(now(), &target, outcome),
+        Some(DialEvent::Ended(target, outcome)) => finder.handle_dialled(now(), &target, outcome),
         None => std::future::pending().await,
     }
 }

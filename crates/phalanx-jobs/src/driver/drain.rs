@@ -60,10 +60,10 @@ impl Drain {
 }
 
 /// The interval at which the shards are polled for their drain progress.
-const ASKED_INTERVAL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The interval at which a drain's progress is logged, for an operator who wonders why a node has not left.
-const LOGGED_INTERVAL: Duration = Duration::from_secs(5);
+const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 impl ControlService {
     /// Starts handing over all workers, and releases those that remain at the deadline. Use this on a node
@@ -100,19 +100,19 @@ impl ControlService {
     async fn watch_drain(&self, deadline: Option<Instant>, progress: &watch::Sender<DrainProgress>) -> bool {
         let handed_over = self.handed_over();
         tokio::pin!(handed_over);
-        let mut ask = interval(ASKED_INTERVAL);
-        let mut over = Alarm::default();
-        over.set(deadline);
+        let mut poll = interval(POLL_INTERVAL);
+        let mut deadline_alarm = Alarm::default();
+        deadline_alarm.set(deadline);
         let mut logged_at = now();
         loop {
             tokio::select! {
                 biased;
                 () = &mut handed_over => return true,
-                () = over.wait() => return false,
-                _ = ask.tick() => {}
+                () = deadline_alarm.wait() => return false,
+                _ = poll.tick() => {}
             }
             let next = self.drain_progress().await;
-            if now().saturating_duration_since(logged_at) >= LOGGED_INTERVAL {
+            if now().saturating_duration_since(logged_at) >= LOG_INTERVAL {
                 logged_at = now();
                 let DrainProgress { total, moved, left, .. } = next;
                 let why = next.blocked.first().map(ToString::to_string);
@@ -128,12 +128,12 @@ impl ControlService {
 
     /// Returns the progress of this node's drain. All counts are zero unless the node is leaving.
     pub async fn drain_progress(&self) -> DrainProgress {
-        let asked = self.0.local.shards().map(|shard| async move {
-            let (reply, answer) = oneshot::channel();
+        let requests = self.0.local.shards().map(|shard| async move {
+            let (reply, response) = oneshot::channel();
             // A stopped shard has nothing left to hand over.
             shard.send(shard::Input::DrainProgress(reply)).await.ok()?;
-            answer.await.ok()
+            response.await.ok()
         });
-        DrainProgress::joined(join_all(asked).await.into_iter().flatten())
+        DrainProgress::joined(join_all(requests).await.into_iter().flatten())
     }
 }

@@ -17,9 +17,9 @@ pub struct Fetch {
     /// The first frame, which was read while opening the transfer and has not been returned yet.
     first: Option<Frame>,
     /// Whether the transfer has ended, so that no more frames follow.
-    over: bool,
+    is_finished: bool,
     /// The reply that has yet to be sent to the worker.
-    owed: Option<Frame>,
+    pending_reply: Option<Frame>,
     error: Option<TransferError>,
     receipt: Option<Receipt>,
 }
@@ -27,7 +27,16 @@ pub struct Fetch {
 impl Fetch {
     pub(super) fn new(id: TransferId, stream: Stream, first: Option<Frame>) -> Self {
         let hasher = blake3::Hasher::new();
-        Self { id, stream, hasher, first, over: false, owed: None, error: None, receipt: None }
+        Self {
+            id,
+            stream,
+            hasher,
+            first,
+            is_finished: false,
+            pending_reply: None,
+            error: None,
+            receipt: None,
+        }
     }
 
     /// Returns the transfer's ID, which is unique for this control node and task.
@@ -43,25 +52,25 @@ impl Fetch {
     /// Returns a [`TransferError`] once if the transfer fails. The chunks received so far are then
     /// incomplete.
     pub async fn next(&mut self) -> Option<Result<Bytes, TransferError>> {
-        if !self.over {
-            let came = match self.first.take() {
+        if !self.is_finished {
+            let received = match self.first.take() {
                 Some(first) => Ok(Some(first)),
                 None => self.stream.source.next().await,
             };
-            match came {
+            match received {
                 Ok(Some(frame)) if frame.kind == Kind::Chunk as u8 => {
                     self.hasher.update(&frame.body);
                     return Some(Ok(frame.body));
                 }
-                Ok(Some(frame)) => self.handle_word(&frame),
+                Ok(Some(frame)) => self.handle_final_frame(&frame),
                 Ok(None) | Err(CarrierLost) => self.end(TransferError::LinkLost),
             }
         }
-        if let Some(owed) = &self.owed {
+        if let Some(reply) = &self.pending_reply {
             // A disconnected worker needs no reply. If the future is dropped here, the reply is sent again,
             // which is harmless because only one is read.
-            let _ = self.stream.sink.send(std::slice::from_ref(owed)).await;
-            self.owed = None;
+            let _ = self.stream.sink.send(std::slice::from_ref(reply)).await;
+            self.pending_reply = None;
             self.stream.sink.finish();
         }
         self.error.take().map(Err)
@@ -74,23 +83,23 @@ impl Fetch {
     }
 
     fn end(&mut self, error: TransferError) {
-        (self.over, self.error) = (true, Some(error));
-        if self.owed.is_none() {
+        (self.is_finished, self.error) = (true, Some(error));
+        if self.pending_reply.is_none() {
             // Close the stream so that a relaying node does not wait for a reply.
             self.stream.sink.finish();
         }
     }
 
     /// Handles the worker's final frame: either the end of the transfer or the reason why it failed.
-    fn handle_word(&mut self, frame: &Frame) {
+    fn handle_final_frame(&mut self, frame: &Frame) {
         let receipt = Receipt { bytes: self.hasher.count(), blake3: *self.hasher.finalize().as_bytes() };
         if let Ok(TransferEnd { bytes, blake3 }) = TransferEnd::from_frame(frame) {
-            let is_whole = (bytes, blake3) == (receipt.bytes, receipt.blake3);
-            if is_whole {
-                self.owed = Some(TransferReply::Received(receipt.clone()).to_frame());
-                (self.over, self.receipt) = (true, Some(receipt));
+            let is_complete = (bytes, blake3) == (receipt.bytes, receipt.blake3);
+            if is_complete {
+                self.pending_reply = Some(TransferReply::Received(receipt.clone()).to_frame());
+                (self.is_finished, self.receipt) = (true, Some(receipt));
             } else {
-                self.owed = Some(TransferReply::Corrupt.to_frame());
+                self.pending_reply = Some(TransferReply::Corrupt.to_frame());
                 self.end(TransferError::Corrupt);
             }
             return;

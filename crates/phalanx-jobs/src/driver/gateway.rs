@@ -14,9 +14,9 @@ use phalanx_base::{Boot, Generation, Lane, NodeId, Spawn, TraceParent};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout_at;
 
-use super::called::Called;
+use super::call_result::CallResult;
 use super::fetch::Fetch;
-use super::splice::{Route, Way};
+use super::splice::{Direction, Route};
 use super::streams::{StreamEvent, Streams};
 use super::{INBOX_MAX, now, transfers};
 use crate::attempts::CallOptions;
@@ -47,12 +47,12 @@ struct Inner {
 }
 
 enum Input {
-    Call(Box<Asked>, oneshot::Sender<GatewayOutcome>),
+    Call(Box<OutgoingCall>, oneshot::Sender<GatewayOutcome>),
     Cancel(u64),
 }
 
 /// A call and its trace. The trace is omitted if the control node does not support tracing.
-struct Asked {
+struct OutgoingCall {
     call: GatewayCall,
     trace: Option<TraceParent>,
 }
@@ -62,7 +62,7 @@ impl Gateway {
     #[must_use]
     pub fn start(me: Boot, carrier: Arc<dyn Carrier>, spawn: &dyn Spawn) -> Self {
         let (sender, inbox) = mpsc::channel(INBOX_MAX);
-        spawn.spawn(Box::pin(Asking::new(carrier.clone(), inbox).run()));
+        spawn.spawn(Box::pin(ClientDriver::new(carrier.clone(), inbox).run()));
         Self(Arc::new(Inner { me, carrier, inbox: sender, last: AtomicU64::new(0) }))
     }
 
@@ -83,7 +83,7 @@ impl Gateway {
         bound: Option<Generation>,
         options: &CallOptions,
         trace: Option<TraceParent>,
-    ) -> Called {
+    ) -> CallResult {
         let id = self.new_id();
         let milliseconds = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let call = GatewayCall {
@@ -95,21 +95,21 @@ impl Gateway {
             idempotent: options.idempotent,
             verb: verb.clone(),
         };
-        let failed = |outcome| Called { id: id.clone(), generation: bound, outcome };
-        let (reply, answer) = oneshot::channel();
+        let failed = |outcome| CallResult { id: id.clone(), generation: bound, outcome };
+        let (reply, response) = oneshot::channel();
         let trace = trace.filter(|_| self.0.carrier.wire() >= TRACES_SINCE);
-        if self.0.inbox.send(Input::Call(Box::new(Asked { call, trace }), reply)).await.is_err() {
+        if self.0.inbox.send(Input::Call(Box::new(OutgoingCall { call, trace }), reply)).await.is_err() {
             return failed(Outcome::NotExecuted(Reason::LinkLost));
         }
         let mut cancel = CancelOnDrop { gateway: self, number: Some(id.sequence) };
         // Cap the deadline at one day, as the server does, to avoid clock overflow.
         let until = now() + options.deadline.min(Duration::from_secs(24 * 60 * 60)) + DEADLINE_GRACE;
-        let answered = timeout_at(until.into(), answer).await;
-        if answered.is_ok() {
+        let received = timeout_at(until.into(), response).await;
+        if received.is_ok() {
             cancel.number = None;
         }
-        match answered {
-            Ok(Ok(GatewayOutcome { id, generation, outcome, .. })) => Called { id, generation, outcome },
+        match received {
+            Ok(Ok(GatewayOutcome { id, generation, outcome, .. })) => CallResult { id, generation, outcome },
             Ok(Err(_)) => failed(Outcome::Unknown(Reason::LinkLost)),
             Err(_) => failed(Outcome::Unknown(Reason::DeadlineExceeded)),
         }
@@ -122,7 +122,7 @@ impl Gateway {
         task: &TaskId,
         chunks: impl ChunkStream<Item = Result<Bytes, E>> + Send,
     ) -> Result<Receipt, TransferError> {
-        let (stream, first, _) = self.begin(worker, generation, task, Way::Into).await?;
+        let (stream, first, _) = self.begin(worker, generation, task, Direction::Into).await?;
         transfers::send(stream, &first, chunks).await
     }
 
@@ -133,7 +133,7 @@ impl Gateway {
         task: &TaskId,
         note: Bytes,
     ) -> Result<Fetch, TransferError> {
-        let (stream, first, transfer) = self.begin(worker, generation, task, Way::from(note)?).await?;
+        let (stream, first, transfer) = self.begin(worker, generation, task, Direction::from(note)?).await?;
         Ok(Fetch::new(transfer, stream, Some(first)))
     }
 
@@ -144,10 +144,10 @@ impl Gateway {
         worker: &NodeId,
         generation: Generation,
         task: &TaskId,
-        way: Way,
+        direction: Direction,
     ) -> Result<(Stream, Frame, TransferId), TransferError> {
         let transfer = TransferId(self.new_id().sequence);
-        let route = Route { worker: worker.clone(), generation, task: task.clone(), transfer, way };
+        let route = Route { worker: worker.clone(), generation, task: task.clone(), transfer, direction };
         let opened = self.0.carrier.open(Lane::Bulk).await;
         let stream = opened.map_err(|CarrierLost| TransferError::LinkLost)?;
         let (stream, first) = transfers::begin(stream, &route.peer_opening()).await?;
@@ -172,14 +172,14 @@ impl Drop for CancelOnDrop<'_> {
 
 /// The async task that multiplexes a gateway's calls over one stream, until the link is lost or the last
 /// handle is dropped.
-struct Asking {
+struct ClientDriver {
     carrier: Arc<dyn Carrier>,
     inbox: mpsc::Receiver<Input>,
     streams: Streams,
     waiting: BTreeMap<u64, oneshot::Sender<GatewayOutcome>>,
 }
 
-impl Asking {
+impl ClientDriver {
     fn new(carrier: Arc<dyn Carrier>, inbox: mpsc::Receiver<Input>) -> Self {
         let mut streams = Streams::new(Some(Opening::Gateway));
         streams.add_link(carrier.clone());
@@ -191,10 +191,10 @@ impl Asking {
 
     async fn run(mut self) {
         loop {
-            let goes_on = tokio::select! {
+            let keep_running = tokio::select! {
                 biased;
                 event = self.streams.next() => match event {
-                    StreamEvent::Frame(_, _, frame) => self.handle_answer(&frame),
+                    StreamEvent::Frame(_, _, frame) => self.handle_outcome(&frame),
                     StreamEvent::Lost(_) => false,
                 },
                 input = self.inbox.recv() => match input {
@@ -202,7 +202,7 @@ impl Asking {
                     None => false,
                 },
             };
-            if !goes_on {
+            if !keep_running {
                 // Waiting callers see the lost link as a closed reply channel.
                 return self.carrier.close("the gateway has ended");
             }
@@ -211,8 +211,8 @@ impl Asking {
 
     fn handle_input(&mut self, input: Input) -> bool {
         match input {
-            Input::Call(asked, reply) => {
-                let Asked { call, trace } = *asked;
+            Input::Call(outgoing, reply) => {
+                let OutgoingCall { call, trace } = *outgoing;
                 self.waiting.insert(call.number, reply);
                 self.push(trace.map_or_else(|| call.to_frame(), |trace| call.to_traced_frame(&trace)))
             }
@@ -226,7 +226,7 @@ impl Asking {
         self.streams.push(self.carrier.id(), Lane::Request, frame)
     }
 
-    fn handle_answer(&mut self, frame: &Frame) -> bool {
+    fn handle_outcome(&mut self, frame: &Frame) -> bool {
         if frame.kind != Kind::GatewayOutcome as u8 {
             return false;
         }

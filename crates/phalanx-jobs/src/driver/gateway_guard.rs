@@ -77,7 +77,7 @@ pub trait GatewayGuard: Send + Sync + 'static {
     ///
     /// # Errors
     /// Returns a message for the client that says why the call is denied and what to do.
-    fn begin(&self, worker: &NodeId, asked: &GatewayUse<'_>) -> Result<Ended, String>;
+    fn begin(&self, worker: &NodeId, operation: &GatewayUse<'_>) -> Result<Ended, String>;
 }
 
 /// A guard that allows every call.
@@ -94,12 +94,12 @@ impl GatewayGuard for AllowAll {
 }
 
 /// A guard with a cache of the classes of its client's tasks.
-pub(super) struct Guarded {
+pub(super) struct Authorizer {
     guard: Arc<dyn GatewayGuard>,
     classes: Mutex<BTreeMap<TaskId, Arc<OnceCell<String>>>>,
 }
 
-impl Guarded {
+impl Authorizer {
     pub(super) fn new(guard: Arc<dyn GatewayGuard>) -> Self {
         Self { guard, classes: Mutex::default() }
     }
@@ -113,9 +113,11 @@ impl Guarded {
     ) -> Result<Ended, Reason> {
         let (task, how) = match verb {
             Verb::Request { class, body } => {
-                return self.ask(worker, &GatewayUse::Request { class: &class.name, body });
+                return self.authorize(worker, &GatewayUse::Request { class: &class.name, body });
             }
-            Verb::Start { class, .. } => return self.ask(worker, &GatewayUse::Start { class: &class.name }),
+            Verb::Start { class, .. } => {
+                return self.authorize(worker, &GatewayUse::Start { class: &class.name });
+            }
             Verb::Command { task, .. } => (task, TaskUse::Command),
             Verb::Output { task } => (task, TaskUse::Output),
             Verb::Stop { task, .. } => (task, TaskUse::Stop),
@@ -133,12 +135,12 @@ impl Guarded {
         how: TaskUse,
     ) -> Result<Ended, Reason> {
         if !self.guard.wants_classes() {
-            return self.ask(worker, &GatewayUse::Task { task, class: None, how });
+            return self.authorize(worker, &GatewayUse::Task { task, class: None, how });
         }
         let class = self.class_cell(task);
         // Callers that wait for the class lookup resume in arrival order.
         let class = class.get_or_try_init(|| class_of(service, worker, task)).await?;
-        self.ask(worker, &GatewayUse::Task { task, class: Some(class), how })
+        self.authorize(worker, &GatewayUse::Task { task, class: Some(class), how })
     }
 
     fn class_cell(&self, task: &TaskId) -> Arc<OnceCell<String>> {
@@ -149,8 +151,8 @@ impl Guarded {
         classes.entry(task.clone()).or_default().clone()
     }
 
-    fn ask(&self, worker: &NodeId, asked: &GatewayUse<'_>) -> Result<Ended, Reason> {
-        self.guard.begin(worker, asked).map_err(|why| Reason::refused_by_gateway(&why))
+    fn authorize(&self, worker: &NodeId, operation: &GatewayUse<'_>) -> Result<Ended, Reason> {
+        self.guard.begin(worker, operation).map_err(|why| Reason::refused_by_gateway(&why))
     }
 }
 
@@ -164,7 +166,7 @@ async fn class_of(service: &ControlService, worker: &NodeId, task: &TaskId) -> R
 }
 
 /// Passes a call's result to the guard's callback, unless the outcome is unknown.
-pub(super) fn tell(ended: Ended, outcome: &Outcome) {
+pub(super) fn report_outcome(ended: Ended, outcome: &Outcome) {
     match outcome {
         Outcome::Done(_) => ended(true),
         Outcome::Failed(_) | Outcome::Aborted(_) | Outcome::NotExecuted(_) => ended(false),

@@ -14,12 +14,12 @@ use futures_util::stream::FuturesUnordered;
 use phalanx_base::{Generation, NodeId, TraceParent};
 use tokio::time::sleep;
 
-use super::called::Called;
+use super::call_result::CallResult;
 use super::control::ControlService;
-use super::gateway_guard::{AllowAll, GatewayGuard, Guarded, TaskUse, tell};
+use super::gateway_guard::{AllowAll, Authorizer, GatewayGuard, TaskUse, report_outcome};
 use super::now;
-use super::splice::{Route, Way, refuse};
-use super::task_handle::ROUND_PAUSE;
+use super::splice::{Direction, Route, refuse};
+use super::task_handle::ROUND_BACKOFF;
 use crate::attempts::{Attempts, CallOptions};
 use crate::carrier::{CarrierLost, FrameSink, Stream};
 use crate::outcome::{Cap, Outcome, Reason};
@@ -37,7 +37,7 @@ const REMAINING_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// How long a new stream may take to send its opening frame.
 const OPENING_TIMEOUT: Duration = Duration::from_secs(5);
 
-type Ended = (u64, Option<Frame>);
+type FinishedCall = (u64, Option<Frame>);
 type Written = (Box<dyn FrameSink>, Result<(), CarrierLost>);
 
 impl ControlService {
@@ -50,30 +50,30 @@ impl ControlService {
 
     /// Serves a stream like [`serve_gateway`](Self::serve_gateway), allowing only what `guard` authorizes.
     pub async fn serve_gateway_guarded(&self, mut stream: Stream, guard: Arc<dyn GatewayGuard>) {
-        let guarded = Guarded::new(guard);
+        let authorizer = Authorizer::new(guard);
         let opening = match tokio::time::timeout(OPENING_TIMEOUT, stream.source.next()).await {
             Ok(Ok(Some(frame))) => Opening::from_frame(&frame),
             _ => return,
         };
         match opening {
             Ok(Opening::Gateway) => {
-                Calls::new(self.clone(), guarded, stream.sink).serve(stream.source).await;
+                Calls::new(self.clone(), authorizer, stream.sink).serve(stream.source).await;
             }
             Ok(Opening::PeerTransfer { worker, generation, task, transfer }) => {
-                let route = Route { worker, generation, task, transfer, way: Way::Into };
-                self.relay_guarded(stream, route, &guarded, TaskUse::Send).await;
+                let route = Route { worker, generation, task, transfer, direction: Direction::Into };
+                self.relay_guarded(stream, route, &authorizer, TaskUse::Send).await;
             }
             Ok(Opening::PeerFetch { worker, generation, task, transfer, note }) => {
-                let route = Route { worker, generation, task, transfer, way: Way::From(note) };
-                self.relay_guarded(stream, route, &guarded, TaskUse::Fetch).await;
+                let route = Route { worker, generation, task, transfer, direction: Direction::From(note) };
+                self.relay_guarded(stream, route, &authorizer, TaskUse::Fetch).await;
             }
             _ => tracing::debug!("closing a gateway stream with an unknown opening frame"),
         }
     }
 
     /// Relays a transfer if the guard authorizes it.
-    async fn relay_guarded(&self, stream: Stream, route: Route, guarded: &Guarded, how: TaskUse) {
-        match guarded.begin_with(self, &route.worker, &route.task, how).await {
+    async fn relay_guarded(&self, stream: Stream, route: Route, authorizer: &Authorizer, how: TaskUse) {
+        match authorizer.begin_with(self, &route.worker, &route.task, how).await {
             Ok(ended) => ended(self.relay_anywhere(stream, route).await),
             Err(reason) => refuse(stream, TransferError::Refused(reason)).await,
         }
@@ -83,8 +83,8 @@ impl ControlService {
 /// The in-flight calls of one gateway client.
 struct Calls {
     service: ControlService,
-    guarded: Arc<Guarded>,
-    under_way: FuturesUnordered<BoxFuture<'static, Ended>>,
+    authorizer: Arc<Authorizer>,
+    in_flight: FuturesUnordered<BoxFuture<'static, FinishedCall>>,
     cancels: BTreeMap<u64, AbortHandle>,
     /// The stream's sending half, or `None` while a write is in progress.
     sink: Option<Box<dyn FrameSink>>,
@@ -94,11 +94,11 @@ struct Calls {
 }
 
 impl Calls {
-    fn new(service: ControlService, guarded: Guarded, sink: Box<dyn FrameSink>) -> Self {
+    fn new(service: ControlService, authorizer: Authorizer, sink: Box<dyn FrameSink>) -> Self {
         Self {
             service,
-            guarded: Arc::new(guarded),
-            under_way: FuturesUnordered::new(),
+            authorizer: Arc::new(authorizer),
+            in_flight: FuturesUnordered::new(),
             cancels: BTreeMap::new(),
             sink: Some(sink),
             writing: FuturesUnordered::new(),
@@ -109,7 +109,7 @@ impl Calls {
     async fn serve(mut self, mut source: Box<dyn crate::carrier::FrameSource>) {
         loop {
             // Apply backpressure: stop reading from a client that does not read its replies.
-            let reads = self.under_way.len() + self.waiting.len() < 2 * CALLS_MAX;
+            let reads = self.in_flight.len() + self.waiting.len() < 2 * CALLS_MAX;
             tokio::select! {
                 biased;
                 Some((sink, written)) = self.writing.next() => {
@@ -118,7 +118,7 @@ impl Calls {
                     }
                     self.sink = Some(sink);
                 }
-                Some((number, outcome)) = self.under_way.next() => {
+                Some((number, outcome)) = self.in_flight.next() => {
                     self.cancels.remove(&number);
                     self.waiting.extend(outcome);
                 }
@@ -162,32 +162,32 @@ impl Calls {
         if self.cancels.contains_key(&call.number) {
             return false;
         }
-        if self.under_way.len() >= CALLS_MAX {
+        if self.in_flight.len() >= CALLS_MAX {
             let outcome = Outcome::NotExecuted(Reason::Busy(Cap::CallsInFlight));
             let (number, id) = (call.number, self.service.new_id());
             self.waiting.push(GatewayOutcome { number, id, generation: None, outcome }.to_frame());
             return true;
         }
         let number = call.number;
-        let (work, cancel) = abortable(run(self.service.clone(), self.guarded.clone(), call, trace));
+        let (work, cancel) = abortable(run(self.service.clone(), self.authorizer.clone(), call, trace));
         self.cancels.insert(number, cancel);
-        self.under_way.push(Box::pin(async move { (number, work.await.ok()) }));
+        self.in_flight.push(Box::pin(async move { (number, work.await.ok()) }));
         true
     }
 }
 
 async fn run(
     service: ControlService,
-    guarded: Arc<Guarded>,
+    authorizer: Arc<Authorizer>,
     call: GatewayCall,
     trace: Option<TraceParent>,
 ) -> Frame {
     let GatewayCall { number, worker, bound, remaining_ms, patience_ms, idempotent, verb } = call;
-    let ended = match guarded.begin(&service, &worker, &verb).await {
+    let ended = match authorizer.begin(&service, &worker, &verb).await {
         Ok(ended) => ended,
         Err(reason) => {
             let (id, outcome) = (service.new_id(), Outcome::NotExecuted(reason));
-            return answer(GatewayOutcome { number, id, generation: None, outcome });
+            return outcome_frame(GatewayOutcome { number, id, generation: None, outcome });
         }
     };
     let time = |ms: u64| Duration::from_millis(ms).min(REMAINING_MAX);
@@ -198,36 +198,41 @@ async fn run(
     if let Some(trace) = trace {
         attempts.trace.set(trace);
     }
-    let called = if is_for_end {
-        ask_for_end(&service, &worker, &verb, bound, &options, attempts).await
+    let result = if is_for_end {
+        query_task_end(&service, &worker, &verb, bound, &options, attempts).await
     } else {
         service.call_in(&worker, &verb, bound, &mut attempts).await
     };
-    tell(ended, &called.outcome);
-    answer(GatewayOutcome { number, id: called.id, generation: called.generation, outcome: called.outcome })
+    report_outcome(ended, &result.outcome);
+    outcome_frame(GatewayOutcome {
+        number,
+        id: result.id,
+        generation: result.generation,
+        outcome: result.outcome,
+    })
 }
 
 /// Queries a task's end. The first round uses half of the deadline, which leaves the other half for waiting
 /// on a disconnected worker. Otherwise the client would start a new query and the retry state would be lost.
-async fn ask_for_end(
+async fn query_task_end(
     service: &ControlService,
     worker: &NodeId,
     verb: &Verb,
     bound: Option<Generation>,
     options: &CallOptions,
     mut attempts: Attempts,
-) -> Called {
+) -> CallResult {
     let until = attempts.deadline();
     attempts.begin_round(now() + options.deadline / 2);
     loop {
-        let called = service.call_in(worker, verb, bound, &mut attempts).await;
-        let (Outcome::NotExecuted(reason) | Outcome::Unknown(reason)) = &called.outcome else {
-            return called;
+        let result = service.call_in(worker, verb, bound, &mut attempts).await;
+        let (Outcome::NotExecuted(reason) | Outcome::Unknown(reason)) = &result.outcome else {
+            return result;
         };
         if now() >= until || !attempts.waits_for(now(), reason) {
-            return called;
+            return result;
         }
-        sleep(ROUND_PAUSE).await;
+        sleep(ROUND_BACKOFF).await;
         attempts.begin_round(until);
     }
 }
@@ -235,7 +240,7 @@ async fn ask_for_end(
 /// Encodes an outcome for the client. A worker's largest reply exceeds the frame limit once the gateway's
 /// fields are added. Such a reply becomes an error, because an oversized frame would close the stream and
 /// fail all other calls.
-fn answer(outcome: GatewayOutcome) -> Frame {
+fn outcome_frame(outcome: GatewayOutcome) -> Frame {
     let frame = outcome.to_frame();
     if rule(frame.kind).is_some_and(|rule| frame.body.len() <= rule.bytes_max) {
         return frame;
@@ -251,12 +256,12 @@ mod tests {
     use crate::wire::CallId;
 
     #[test]
-    fn the_longest_answer_of_a_worker_ends_no_stream() {
+    fn largest_worker_reply_stays_within_frame_limit() {
         let caller = Boot { node: NodeId::new("a").unwrap(), generation: Generation::from_u64(1) };
         let generation = Some(caller.generation);
         let given = |bytes| {
             let outcome = Outcome::Done(vec![0; bytes].into());
-            answer(GatewayOutcome {
+            outcome_frame(GatewayOutcome {
                 number: u64::MAX,
                 id: CallId { caller: caller.clone(), sequence: 1 },
                 generation,

@@ -18,13 +18,13 @@ const MARGIN: Duration = Duration::from_secs(1);
 
 /// Returns the kept tasks of all handlers. A handler that times out keeps no tasks. If one blocks its thread,
 /// no handler keeps any.
-pub(super) async fn kept(jobs: &JobHandlers, spawn: &dyn Spawn) -> Vec<AnyKept> {
-    let (answer, answered) = async_channel::bounded(1);
-    let asked: Vec<_> = jobs
+pub(super) async fn collect_kept_tasks(jobs: &JobHandlers, spawn: &dyn Spawn) -> Vec<AnyKept> {
+    let (sender, receiver) = async_channel::bounded(1);
+    let requests: Vec<_> = jobs
         .all()
         .map(|job| async move {
-            let named = timeout(KEPT_TIMEOUT, job.kept()).await;
-            named.unwrap_or_else(|_| {
+            let tasks = timeout(KEPT_TIMEOUT, job.kept()).await;
+            tasks.unwrap_or_else(|_| {
                 let class = job.name().name;
                 tracing::error!(%class, "a handler did not report its kept tasks in time: they are lost");
                 Vec::new()
@@ -32,12 +32,12 @@ pub(super) async fn kept(jobs: &JobHandlers, spawn: &dyn Spawn) -> Vec<AnyKept> 
         })
         .collect();
     spawn.spawn_user(Box::pin(async move {
-        let named: Vec<AnyKept> = join_all(asked).await.into_iter().flatten().collect();
+        let tasks: Vec<AnyKept> = join_all(requests).await.into_iter().flatten().collect();
         // The worker may have timed out and dropped the receiver.
-        let _ = answer.send(named).await;
+        let _ = sender.send(tasks).await;
     }));
-    match timeout(KEPT_TIMEOUT + MARGIN, answered.recv()).await {
-        Ok(Ok(named)) => named,
+    match timeout(KEPT_TIMEOUT + MARGIN, receiver.recv()).await {
+        Ok(Ok(tasks)) => tasks,
         Ok(Err(_)) | Err(_) => {
             tracing::error!("the handlers did not report their kept tasks: the tasks are lost");
             Vec::new()

@@ -16,7 +16,7 @@ use crate::wire::{ClassId, HostedWorker, Hosting, List, Listed};
 const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The number of workers queried for their tasks concurrently.
-const ASKED_AT_ONCE_MAX: usize = 32;
+const CONCURRENT_QUERIES_MAX: usize = 32;
 
 /// A summary of one worker, as reported by its owner.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -65,21 +65,21 @@ impl ControlService {
     /// a worker that moves meanwhile may be missing. If two nodes claim a worker, the newer boot and then the
     /// higher fence wins.
     pub async fn nodes(&self) -> Nodes {
-        let asked = self.owners().controls().into_iter().map(|control| async move {
+        let requests = self.owners().controls().into_iter().map(|control| async move {
             let hosted = self.hosted_by(&control).await;
             (control, hosted)
         });
-        let (mut nodes, mut silent) = (Vec::new(), Vec::new());
-        for (control, hosted) in join_all(asked).await {
+        let (mut nodes, mut unreachable) = (Vec::new(), Vec::new());
+        for (control, hosted) in join_all(requests).await {
             match hosted {
                 Some(hosted) => {
                     nodes.extend(hosted.into_iter().map(|hosted| summary(hosted, control.clone())))
                 }
-                None => silent.push(control),
+                None => unreachable.push(control),
             }
         }
         keep_newest(&mut nodes);
-        Nodes { nodes, silent }
+        Nodes { nodes, silent: unreachable }
     }
 
     /// Returns a worker's summary if this node hosts it.
@@ -101,20 +101,20 @@ impl ControlService {
 
     /// Lists the running tasks of all hosted workers in the cluster.
     pub async fn tasks(&self) -> Tasks {
-        let Nodes { nodes, mut silent } = self.nodes().await;
-        let asked = nodes.into_iter().map(|node| async move {
+        let Nodes { nodes, silent: mut unreachable } = self.nodes().await;
+        let requests = nodes.into_iter().map(|node| async move {
             let tasks = self.worker(node.node.clone()).tasks().await;
             (node.node, tasks)
         });
-        let mut answers: Vec<_> = stream::iter(asked).buffered(ASKED_AT_ONCE_MAX).collect().await;
+        let mut responses: Vec<_> = stream::iter(requests).buffered(CONCURRENT_QUERIES_MAX).collect().await;
         let mut tasks = Vec::new();
-        for (node, answer) in answers.drain(..) {
-            match answer {
+        for (node, response) in responses.drain(..) {
+            match response {
                 Ok(running) => tasks.extend(running.into_iter().map(|task| (node.clone(), task))),
-                Err(_) => silent.push(node),
+                Err(_) => unreachable.push(node),
             }
         }
-        Tasks { tasks, silent }
+        Tasks { tasks, silent: unreachable }
     }
 
     async fn hosted_by(&self, control: &NodeId) -> Option<Vec<HostedWorker>> {
@@ -123,7 +123,7 @@ impl ControlService {
             let after = all.last().map(|last| last.worker.clone());
             let (page, more) = match *control == self.0.boot.node {
                 true => self.0.local.page(after).await,
-                false => timeout(PAGE_TIMEOUT, self.ask_page(control, after)).await.ok()??,
+                false => timeout(PAGE_TIMEOUT, self.request_page(control, after)).await.ok()??,
             };
             let more = more && !page.is_empty();
             all.extend(page);
@@ -133,11 +133,15 @@ impl ControlService {
         }
     }
 
-    async fn ask_page(&self, control: &NodeId, after: Option<NodeId>) -> Option<(Vec<HostedWorker>, bool)> {
-        let (reply, answer) = oneshot::channel();
+    async fn request_page(
+        &self,
+        control: &NodeId,
+        after: Option<NodeId>,
+    ) -> Option<(Vec<HostedWorker>, bool)> {
+        let (reply, response) = oneshot::channel();
         let list = List { question: self.new_id().sequence, after };
         self.0.peers.send(peers::Input::List(control.clone(), list, reply)).await.ok()?;
-        let Listed { workers, more, .. } = answer.await.ok()?;
+        let Listed { workers, more, .. } = response.await.ok()?;
         Some((workers, more))
     }
 }
@@ -162,8 +166,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_two_that_claim_a_worker_the_newer_boot_and_the_greater_fence_is_right() {
-        let told = |name: &str, generation, fence, owner: &str| NodeSummary {
+    fn duplicate_claims_resolve_to_newer_boot_then_higher_fence() {
+        let entry = |name: &str, generation, fence, owner: &str| NodeSummary {
             node: NodeId::new(name).unwrap(),
             generation: Generation::from_u64(generation),
             owner: NodeId::new(owner).unwrap(),
@@ -175,12 +179,12 @@ mod tests {
             usage: Usage::default(),
         };
         let mut nodes = vec![
-            told("a", 1, 9, "x"),
-            told("b", 1, 2, "x"),
-            told("c", 1, 1, "x"),
-            told("a", 2, 1, "y"),
-            told("b", 1, 1, "y"),
-            told("c", 1, 2, "z"),
+            entry("a", 1, 9, "x"),
+            entry("b", 1, 2, "x"),
+            entry("c", 1, 1, "x"),
+            entry("a", 2, 1, "y"),
+            entry("b", 1, 1, "y"),
+            entry("c", 1, 2, "z"),
         ];
         keep_newest(&mut nodes);
         let found = nodes.iter().map(|node| (node.node.as_str(), node.owner.as_str()));

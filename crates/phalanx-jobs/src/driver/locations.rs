@@ -16,7 +16,7 @@ impl Locations {
         self.0.get(worker).cloned()
     }
 
-    pub(super) fn keep(&mut self, worker: &NodeId, location: Option<(NodeId, Generation)>) {
+    pub(super) fn set(&mut self, worker: &NodeId, location: Option<(NodeId, Generation)>) {
         match location {
             Some(location) => {
                 if self.0.len() >= LOCATIONS_MAX && !self.0.contains_key(worker) {

@@ -54,16 +54,16 @@ impl ControlService {
             // Skip a node that is down, because waiting for it would use up the caller's time.
             Some(named) != tried && *named != acting.node && !owners.is_down(named)
         });
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         for control in named.into_iter().chain([acting.node]) {
-            let answer = self.hosting(&control, worker).await;
-            if let Some(Hosting::Hosted { generation, .. }) = answer {
+            let response = self.hosting(&control, worker).await;
+            if let Some(Hosting::Hosted { generation, .. }) = response {
                 self.cache_location(worker, Some((control.clone(), generation)));
                 return Ok((control, generation));
             }
-            answers.push((answer, control));
+            responses.push((response, control));
         }
-        self.locate_anywhere(worker, &owners.controls(), answers).await
+        self.locate_anywhere(worker, &owners.controls(), responses).await
     }
 
     /// Queries all control nodes that are not in `queried`, whose last entry is the acting owner.
@@ -71,16 +71,18 @@ impl ControlService {
         &self,
         worker: &NodeId,
         controls: &[NodeId],
-        answered: Vec<(Option<Hosting>, NodeId)>,
+        queried: Vec<(Option<Hosting>, NodeId)>,
     ) -> Result<(NodeId, Generation), Reason> {
         // If the acting owner has lost the worker, unreachable nodes do not matter.
-        let lost = answered.last().is_some_and(|(answer, _)| *answer == Some(Hosting::NotConnected));
-        let others = controls.iter().filter(|control| answered.iter().all(|(_, asked)| asked != *control));
-        let asked =
+        let lost = queried.last().is_some_and(|(response, _)| *response == Some(Hosting::NotConnected));
+        let others = controls
+            .iter()
+            .filter(|control| queried.iter().all(|(_, queried_node)| queried_node != *control));
+        let queried_node =
             others.map(|control| async move { (self.hosting(control, worker).await, control.clone()) });
-        let answers: Vec<(Option<Hosting>, NodeId)> =
-            join_all(asked).await.into_iter().chain(answered).collect();
-        match answers.iter().max() {
+        let responses: Vec<(Option<Hosting>, NodeId)> =
+            join_all(queried_node).await.into_iter().chain(queried).collect();
+        match responses.iter().max() {
             Some((Some(Hosting::Hosted { generation, .. }), control)) => {
                 self.cache_location(worker, Some((control.clone(), *generation)));
                 return Ok((control.clone(), *generation));
@@ -89,12 +91,14 @@ impl ControlService {
             _ => {}
         }
         // An unreachable node might host the worker. Report the acting owner in preference to others.
-        if let Some((_, silent)) = answers.iter().rev().find(|(answer, _)| answer.is_none() && !lost) {
-            return Err(Reason::OwnerUnreachable(silent.clone()));
+        if let Some((_, unreachable)) =
+            responses.iter().rev().find(|(response, _)| response.is_none() && !lost)
+        {
+            return Err(Reason::OwnerUnreachable(unreachable.clone()));
         }
-        match answers.into_iter().max() {
+        match responses.into_iter().max() {
             Some((Some(Hosting::NotConnected), _)) => Err(Reason::NotConnected),
-            _ if self.knows_little() => Err(Reason::NotHosted),
+            _ if self.has_new_roster() => Err(Reason::NotHosted),
             _ => Err(Reason::NotFound),
         }
     }
@@ -116,10 +120,10 @@ impl ControlService {
         if *control == self.0.boot.node {
             return Some(self.0.local.hosting(worker).await);
         }
-        self.0.locations_asked.fetch_add(1, Ordering::Relaxed);
-        let (reply, answer) = oneshot::channel();
+        self.0.location_lookups.fetch_add(1, Ordering::Relaxed);
+        let (reply, response) = oneshot::channel();
         let input = peers::Input::Locate { control: control.clone(), worker: worker.clone(), reply };
         self.0.peers.send(input).await.ok()?;
-        timeout(LOCATE_TIMEOUT, answer).await.ok()?.ok()
+        timeout(LOCATE_TIMEOUT, response).await.ok()?.ok()
     }
 }

@@ -13,13 +13,13 @@ pub(super) type ShardLosses = watch::Sender<Vec<LossCounts>>;
 pub(super) async fn follow(
     mut losses: watch::Receiver<Vec<LossCounts>>,
     changes: broadcast::WeakSender<WorkerChange>,
-    lasts: watch::Sender<bool>,
+    is_active: watch::Sender<bool>,
 ) {
     let mut mass = MassFailure::default();
     while losses.changed().await.is_ok() {
         let counts = LossCounts::joined(losses.borrow_and_update().iter());
         let Some(change) = mass.handle_counts(counts) else { continue };
-        lasts.send_replace(mass.lasts());
+        is_active.send_replace(mass.lasts());
         let change = match change {
             MassChange::Began { lost, known } => {
                 tracing::warn!(

@@ -20,13 +20,13 @@ use crate::operations::{
     TASKS_PAGE_MAX, TaskDetails, TaskInfo,
 };
 use crate::outcome::{CallError, REASON_TEXT_BYTES_MAX, Reason};
-use crate::task_questions::PROGRAM_BYTES_MAX;
+use crate::task_queries::PROGRAM_BYTES_MAX;
 use crate::wire::{CallId, TaskId};
 use crate::worker::WorkerCore;
 use crate::worker_drain::DrainKind;
 
 /// A built-in operation sent to the worker's I/O driver.
-pub(super) struct Asked {
+pub(super) struct OperationRequest {
     pub(super) operation: Operation,
     /// The call that requested the operation, or `None` if this node requested it itself.
     pub(super) call: Option<CallId>,
@@ -41,13 +41,13 @@ pub(super) struct OperationsHandler {
 
 impl JobHandler<Operations> for OperationsHandler {
     async fn request(&self, cx: RequestContext, operation: Operation) -> Result<OperationReply, Nothing> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         if let Some(inbox) = self.inbox.upgrade() {
             // A stopped driver drops the request, which closes the reply channel.
             let call = Some(cx.call.clone());
-            let _ = inbox.send(Input::Operation(Asked { operation, call, reply })).await;
+            let _ = inbox.send(Input::Operation(OperationRequest { operation, call, reply })).await;
         }
-        match answer.await {
+        match response.await {
             Ok(reply) => Ok(reply),
             Err(_) => cx.refuse().await,
         }
@@ -125,7 +125,7 @@ impl<T> Default for Pages<T> {
 impl<T: Serialize> Pages<T> {
     /// Appends a page and returns whether to request another. Fails if the list outgrows what a worker can
     /// have, which indicates a misbehaving worker.
-    pub(super) fn take(&mut self, page: Vec<T>, more: bool) -> Result<bool, OperationError> {
+    pub(super) fn append(&mut self, page: Vec<T>, more: bool) -> Result<bool, OperationError> {
         self.bytes += encoded_bytes(&page);
         if self.all.len() + page.len() > 2 * LOGS_MAX || self.bytes > LISTED_BYTES_MAX {
             tracing::warn!(
@@ -135,9 +135,9 @@ impl<T: Serialize> Pages<T> {
             );
             return Err(UNEXPECTED);
         }
-        let goes_on = more && !page.is_empty();
+        let has_more = more && !page.is_empty();
         self.all.extend(page);
-        Ok(goes_on)
+        Ok(has_more)
     }
 }
 
@@ -191,7 +191,7 @@ impl WorkerHandle {
             let after = pages.all.last().map(|last| last.task.clone());
             match self.operate(Operation::Tasks { after }).await? {
                 OperationReply::Tasks { tasks, more } => {
-                    if !pages.take(tasks, more)? {
+                    if !pages.append(tasks, more)? {
                         return Ok(pages.all);
                     }
                 }
@@ -211,7 +211,7 @@ impl WorkerHandle {
             let after = pages.all.last().map(|last| last.task.clone());
             match self.operate(Operation::EndedTasks { after }).await? {
                 OperationReply::EndedTasks { tasks, more } => {
-                    if !pages.take(tasks, more)? {
+                    if !pages.append(tasks, more)? {
                         return Ok(pages.all);
                     }
                 }
@@ -356,19 +356,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_without_end_is_given_up() {
+    fn endless_list_is_rejected() {
         let mut pages = Pages::default();
-        assert_eq!(pages.take(vec![0; 256], true), Ok(true));
-        assert_eq!(pages.take(Vec::new(), true), Ok(false), "an empty page is the last one");
-        let ended = (0..1_000).find_map(|_| pages.take(vec![0; 256], true).err());
+        assert_eq!(pages.append(vec![0; 256], true), Ok(true));
+        assert_eq!(pages.append(Vec::new(), true), Ok(false), "an empty page is the last one");
+        let ended = (0..1_000).find_map(|_| pages.append(vec![0; 256], true).err());
         assert_eq!(ended, Some(UNEXPECTED));
         assert!(pages.all.len() <= 2 * LOGS_MAX);
     }
 
     #[test]
-    fn a_list_of_few_and_huge_items_is_given_up() {
+    fn list_exceeding_byte_limit_is_rejected() {
         let (mut pages, huge) = (Pages::default(), "x".repeat(1_000_000));
-        let taken = (0..1_000).take_while(|_| pages.take(vec![huge.clone()], true).is_ok()).count();
+        let taken = (0..1_000).take_while(|_| pages.append(vec![huge.clone()], true).is_ok()).count();
         assert_eq!(taken, LISTED_BYTES_MAX / 1_000_004);
     }
 }

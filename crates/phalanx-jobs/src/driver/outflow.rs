@@ -5,15 +5,15 @@ use async_channel::Receiver;
 
 use crate::carrier::{CarrierLost, FrameSink, Stream};
 use crate::outcome::Reason;
-use crate::transfer::{Leaving, Outflow, TransferError};
+use crate::transfer::{Outflow, OutgoingItem, TransferError};
 use crate::wire::{Chunk, Frame, Receipt, TransferEnd, TransferReply};
 
 /// Serves one transfer from a task, or sends the reason for refusing it. Returns the number of bytes
 /// delivered if the transfer completes.
 pub(super) async fn serve(mut stream: Stream, taken: Result<Outflow, Reason>) -> Option<u64> {
     match taken {
-        Ok(Outflow { leaving, ended }) => {
-            let result = carry(&mut stream, &leaving).await;
+        Ok(Outflow { items, ended }) => {
+            let result = send_and_confirm(&mut stream, &items).await;
             let bytes = result.as_ref().ok().map(|receipt| receipt.bytes);
             // The task may be gone or not waiting. A task that is still sending gets the result before its
             // queue closes.
@@ -29,27 +29,33 @@ pub(super) async fn serve(mut stream: Stream, taken: Result<Outflow, Reason>) ->
 }
 
 /// Sends the task's data and waits for the reader's reply. An early reply aborts the transfer.
-async fn carry(stream: &mut Stream, leaving: &Receiver<Leaving>) -> Result<Receipt, TransferError> {
+async fn send_and_confirm(
+    stream: &mut Stream,
+    outgoing: &Receiver<OutgoingItem>,
+) -> Result<Receipt, TransferError> {
     let Stream { sink, source } = stream;
-    let sending = send_pieces(sink.as_mut(), leaving);
+    let sending = send_chunks(sink.as_mut(), outgoing);
     tokio::pin!(sending);
-    let word = source.next();
-    tokio::pin!(word);
+    let reply = source.next();
+    tokio::pin!(reply);
     tokio::select! {
         biased;
-        early = &mut word => heard(early, None),
+        early = &mut reply => interpret_reply(early, None),
         sent = &mut sending => match sent {
-            Ok(receipt) => heard(word.await, Some(&receipt)),
+            Ok(receipt) => interpret_reply(reply.await, Some(&receipt)),
             // A reader that stops reading sends a reason, which may still be in flight.
-            Err(TransferError::LinkLost) => heard(word.await, None),
+            Err(TransferError::LinkLost) => interpret_reply(reply.await, None),
             Err(error) => Err(error),
         },
     }
 }
 
 /// Interprets the reader's reply. `sent` is the receipt for the data, or `None` if not all of it was sent.
-fn heard(word: Result<Option<Frame>, CarrierLost>, sent: Option<&Receipt>) -> Result<Receipt, TransferError> {
-    let frame = match word {
+fn interpret_reply(
+    reply: Result<Option<Frame>, CarrierLost>,
+    sent: Option<&Receipt>,
+) -> Result<Receipt, TransferError> {
+    let frame = match reply {
         Ok(Some(frame)) => frame,
         Ok(None) => return Err(TransferError::Abandoned),
         Err(CarrierLost) => return Err(TransferError::LinkLost),
@@ -65,26 +71,26 @@ fn heard(word: Result<Option<Frame>, CarrierLost>, sent: Option<&Receipt>) -> Re
     }
 }
 
-async fn send_pieces(
+async fn send_chunks(
     sink: &mut dyn FrameSink,
-    leaving: &Receiver<Leaving>,
+    outgoing: &Receiver<OutgoingItem>,
 ) -> Result<Receipt, TransferError> {
     let mut hasher = blake3::Hasher::new();
     let lost = |_: CarrierLost| TransferError::LinkLost;
     let error = loop {
-        match leaving.recv().await {
-            Ok(Leaving::Chunk(bytes)) => {
+        match outgoing.recv().await {
+            Ok(OutgoingItem::Chunk(bytes)) => {
                 hasher.update(&bytes);
                 sink.send(&[Chunk(bytes).into_frame()]).await.map_err(lost)?;
             }
-            Ok(Leaving::End) => {
+            Ok(OutgoingItem::End) => {
                 let receipt = Receipt { bytes: hasher.count(), blake3: *hasher.finalize().as_bytes() };
                 let end = TransferEnd { bytes: receipt.bytes, blake3: receipt.blake3 };
                 sink.send(&[end.to_frame()]).await.map_err(lost)?;
                 sink.finish();
                 return Ok(receipt);
             }
-            Ok(Leaving::Failed(why)) => break TransferError::Source(why),
+            Ok(OutgoingItem::Failed(why)) => break TransferError::Source(why),
             Err(_) => break TransferError::Abandoned,
         }
     };

@@ -18,7 +18,7 @@ pub(super) struct ShardPage {
 }
 
 impl ShardPage {
-    pub(super) fn of(core: &ShardCore, after: Option<&NodeId>) -> Self {
+    pub(super) fn read(core: &ShardCore, after: Option<&NodeId>) -> Self {
         let (mut hosted, mut page) = (core.hosted_after(after), Self::default());
         while page.bytes < PAGE_BYTES_MAX
             && let Some(worker) = hosted.next()
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn a_joined_page_ends_where_a_shard_breaks_off() {
+    fn joined_page_ends_at_first_incomplete_shard() {
         let first = page([hosted("a"), hosted("c")], true);
         let (joined, more) = join_pages(vec![first, page([hosted("b"), hosted("d")], false)]);
         assert_eq!((names(&joined), more), (vec!["a", "b", "c"], true));
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn what_fits_no_page_comes_on_the_next_one() {
+    fn workers_beyond_size_limit_move_to_next_page() {
         let large = |name: &str| {
             let class = |number: usize| ClassId { name: format!("{number:04000}").into(), version: 1 };
             HostedWorker { classes: (0..60).map(class).collect(), ..hosted(name) }

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use super::control::ControlService;
 use super::peers::Input;
 use super::peers::relay::{self, RelayedLink};
-use super::splice::{Route, Way};
+use super::splice::{Direction, Route};
 use super::worker::{WorkerService, WorkerTransfer};
 use crate::carrier::{Carrier, Stream};
 use crate::wire::{Frame, Opening, RELAYS_SINCE, RelayHeader};
@@ -73,12 +73,16 @@ pub async fn accept(
             worker.session(link, lane, stream).await;
         }
         (Ok(Opening::Transfer { fence, generation, task, transfer }), Lane::Bulk, _) => {
-            let wanted = None;
-            worker.transfer(WorkerTransfer { link, fence, generation, task, transfer, wanted, stream }).await;
+            let fetch_note = None;
+            worker
+                .transfer(WorkerTransfer { link, fence, generation, task, transfer, fetch_note, stream })
+                .await;
         }
         (Ok(Opening::Fetch { fence, generation, task, transfer, note }), Lane::Bulk, _) => {
-            let wanted = Some(note);
-            worker.transfer(WorkerTransfer { link, fence, generation, task, transfer, wanted, stream }).await;
+            let fetch_note = Some(note);
+            worker
+                .transfer(WorkerTransfer { link, fence, generation, task, transfer, fetch_note, stream })
+                .await;
         }
         (Ok(Opening::Peer), Lane::Request, Some(control)) => control.peer_stream(link, stream).await,
         (
@@ -105,10 +109,10 @@ async fn next_frame(stream: &mut Stream) -> Option<Frame> {
 fn accept_transfer(opening: Opening, stream: Stream, control: &ControlService, spawn: &dyn Spawn) {
     let route = match opening {
         Opening::PeerTransfer { worker, generation, task, transfer } => {
-            Route { worker, generation, task, transfer, way: Way::Into }
+            Route { worker, generation, task, transfer, direction: Direction::Into }
         }
         Opening::PeerFetch { worker, generation, task, transfer, note } => {
-            Route { worker, generation, task, transfer, way: Way::From(note) }
+            Route { worker, generation, task, transfer, direction: Direction::From(note) }
         }
         _ => return,
     };
@@ -125,10 +129,12 @@ async fn relay_to(
     control: &ControlService,
     spawn: &dyn Spawn,
 ) {
-    let (reply, answer) = oneshot::channel();
+    let (reply, response) = oneshot::channel();
     // A service that has stopped drops the reply.
     let _ = control.0.peers.send(Input::DirectCarrier(target, reply)).await;
-    let Some(target) = answer.await.ok().flatten().filter(|link| link.wire() >= RELAYS_SINCE) else { return };
+    let Some(target) = response.await.ok().flatten().filter(|link| link.wire() >= RELAYS_SINCE) else {
+        return;
+    };
     let forwarding = relay::forward(stream, lane, opener.clone(), target);
     // The opener sees a failure as the end of its stream.
     let work = Box::pin(async move { forwarding.await.unwrap_or_default() });
@@ -144,8 +150,8 @@ async fn accept_relayed(
     control: &ControlService,
     spawn: &dyn Spawn,
 ) {
-    let answer = RelayHeader::From { boot: control.0.boot.clone(), wire: via.wire() };
-    if stream.sink.send(&[answer.to_frame()]).await.is_err() {
+    let response = RelayHeader::From { boot: control.0.boot.clone(), wire: via.wire() };
+    if stream.sink.send(&[response.to_frame()]).await.is_err() {
         return;
     }
     let Some(frame) = next_frame(&mut stream).await else { return };

@@ -11,7 +11,7 @@ use crate::spans::{Scope, SpanInfo, SpanKind, Tracer, class_of, verb_of};
 use crate::wire::{CallId, ForwardOutcome, Frame, Message, Verb};
 
 /// A response frame for another control node, with the link to send it on.
-pub(super) type Answer = (LinkNumber, Frame);
+pub(super) type Response = (LinkNumber, Frame);
 
 /// The destination of a call's outcome. It is dropped unanswered only when the node stops. A local caller
 /// then sees a closed channel, and another control node sees its link end.
@@ -20,7 +20,7 @@ pub(super) enum Reply {
     Caller(oneshot::Sender<Outcome>),
     /// The control node that forwarded the call. A slot in the response queue is reserved up front, so that
     /// no outcome is lost.
-    Control(LinkNumber, mpsc::OwnedPermit<Answer>),
+    Control(LinkNumber, mpsc::OwnedPermit<Response>),
     /// Either destination, for a call that belongs to a trace.
     Traced(Box<TracedReply>),
 }
@@ -63,8 +63,8 @@ impl Reply {
         match self {
             // The caller may have stopped waiting.
             Self::Caller(caller) => drop(caller.send(outcome)),
-            Self::Control(link, place) => {
-                drop(place.send(answer(link, id, outcome)));
+            Self::Control(link, permit) => {
+                drop(permit.send(outcome_response(link, id, outcome)));
             }
             Self::Traced(traced) => {
                 if let Some(scope) = &traced.scope {
@@ -77,6 +77,6 @@ impl Reply {
 }
 
 /// Builds the response that returns a forwarded call's outcome to another control node.
-pub(super) fn answer(link: LinkNumber, id: CallId, outcome: Outcome) -> Answer {
+pub(super) fn outcome_response(link: LinkNumber, id: CallId, outcome: Outcome) -> Response {
     (link, Message::from(ForwardOutcome { id, outcome }).to_frame())
 }

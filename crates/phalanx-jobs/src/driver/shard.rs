@@ -7,12 +7,12 @@ use phalanx_base::{Fence, Lane, NodeId, NodeStatus, Spawn};
 use tokio::sync::{broadcast, mpsc, oneshot};
 
 use super::alarm::Alarm;
-use super::endings::Endings;
-use super::handling::{Handled, States};
+use super::event_dispatch::{HandledBatch, HandlerStates};
+use super::exit_statuses::ExitStatuses;
+use super::hosted_link::HostedLink;
 use super::mass::ShardLosses;
 use super::pages::ShardPage;
 use super::reply::Reply;
-use super::serving::Serving;
 use super::streams::{StreamEvent, Streams};
 use super::worker_change::WorkerChange;
 use super::{BURST_MAX, now, peers};
@@ -22,7 +22,7 @@ use crate::config::Config;
 use crate::control::{
     ControlEvent, DrainProgress, LinkEnd, LossCounts, MissedWorker, ProxyCall, ShardCore, WorkerLink,
 };
-use crate::counts::{CallTally, ControlCounts, Timed};
+use crate::counts::{CallTally, CallTimer, ControlCounts};
 use crate::ownership::Owners;
 use crate::registry::EventHandlers;
 use crate::session::LinkNumber;
@@ -37,17 +37,17 @@ pub(super) enum Input {
     Call(NodeId, ProxyCall, Reply),
     Cancel(NodeId, CallId),
     Hosting(NodeId, oneshot::Sender<Hosting>),
-    Serving(NodeId, oneshot::Sender<Option<Serving>>),
+    Serving(NodeId, oneshot::Sender<Option<HostedLink>>),
     Workers(oneshot::Sender<Vec<(NodeId, NodeStatus, Option<Fence>)>>),
     Hosted(NodeId, oneshot::Sender<Option<HostedWorker>>),
     Missed(NodeId, oneshot::Sender<Option<MissedWorker>>),
     Page(Option<NodeId>, oneshot::Sender<ShardPage>),
     Forget(NodeId, oneshot::Sender<crate::Forgotten>),
-    WhenEmptyHanded(oneshot::Sender<()>),
+    WhenDrained(oneshot::Sender<()>),
     ReleaseAll,
     DrainProgress(oneshot::Sender<DrainProgress>),
     Counts(oneshot::Sender<ControlCounts>),
-    Handled(Handled),
+    Handled(HandledBatch),
     Wanted(NodeId, Wanted),
     Offer(NodeId, Offer),
     Declined(NodeId, Declined),
@@ -60,7 +60,7 @@ pub(super) struct ShardSettings {
     pub(super) handlers: EventHandlers,
     pub(super) spawn: Arc<dyn Spawn>,
     pub(super) changes: broadcast::Sender<WorkerChange>,
-    pub(super) endings: Arc<Endings>,
+    pub(super) exit_statuses: Arc<ExitStatuses>,
     /// The number of shards that share the rate limit on moves.
     pub(super) shards: usize,
     /// This shard's index, and the channel on which all shards publish their loss counts.
@@ -73,8 +73,8 @@ pub(super) struct ShardSettings {
 pub(super) struct Shard {
     core: ShardCore,
     streams: Streams,
-    states: States,
-    replies: CallMap<(Reply, Timed)>,
+    states: HandlerStates,
+    replies: CallMap<(Reply, CallTimer)>,
     calls: CallTally,
     /// When the last frame or call arrived. Call durations use this time, which avoids another clock read per
     /// call.
@@ -83,12 +83,12 @@ pub(super) struct Shard {
     own_inbox: mpsc::WeakSender<Input>,
     spawn: Arc<dyn Spawn>,
     changes: broadcast::Sender<WorkerChange>,
-    endings: Arc<Endings>,
+    exit_statuses: Arc<ExitStatuses>,
     peers: mpsc::WeakSender<peers::Input>,
     losses: (usize, ShardLosses),
-    told_losses: LossCounts,
+    published_losses: LossCounts,
     /// The callers of `handed_over` that are waiting for this shard to drain.
-    leavers: Vec<oneshot::Sender<()>>,
+    drain_waiters: Vec<oneshot::Sender<()>>,
     alarm: Alarm,
     tracer: Option<Arc<dyn Tracer>>,
 }
@@ -104,7 +104,7 @@ impl Shard {
         Self {
             core,
             streams: Streams::new(Some(Opening::Session)),
-            states: States::new(settings.handlers, settings.tracer.clone()),
+            states: HandlerStates::new(settings.handlers, settings.tracer.clone()),
             replies: CallMap::default(),
             calls: CallTally::default(),
             read_at: now(),
@@ -112,21 +112,21 @@ impl Shard {
             own_inbox,
             spawn: settings.spawn,
             changes: settings.changes,
-            endings: settings.endings,
+            exit_statuses: settings.exit_statuses,
             peers: settings.peers,
             losses: settings.losses,
-            told_losses: LossCounts::default(),
-            leavers: Vec::new(),
+            published_losses: LossCounts::default(),
+            drain_waiters: Vec::new(),
             alarm: Alarm::default(),
             tracer: settings.tracer,
         }
     }
 
     pub(super) async fn run(mut self) {
-        while self.turn().await {}
+        while self.step().await {}
     }
 
-    async fn turn(&mut self) -> bool {
+    async fn step(&mut self) -> bool {
         self.alarm.set(self.core.poll_timeout());
         let (mut input, mut handled) = (None, 0);
         tokio::select! {
@@ -152,7 +152,7 @@ impl Shard {
         }
         self.drain();
         if handled.max(taken) >= BURST_MAX {
-            self.streams.give_way().await;
+            self.streams.flush_and_yield().await;
         }
         true
     }
@@ -195,10 +195,10 @@ impl Shard {
             Input::LinkEnded(link, end) => self.forget_link(link, end),
             Input::Hosted(worker, reply) => drop(reply.send(self.core.hosted(&worker))),
             Input::Missed(worker, reply) => drop(reply.send(self.core.missed(now(), &worker))),
-            Input::Page(after, reply) => drop(reply.send(ShardPage::of(&self.core, after.as_ref()))),
-            Input::WhenEmptyHanded(reply) => {
-                self.leavers.retain(|leaver| !leaver.is_closed());
-                self.leavers.push(reply);
+            Input::Page(after, reply) => drop(reply.send(ShardPage::read(&self.core, after.as_ref()))),
+            Input::WhenDrained(reply) => {
+                self.drain_waiters.retain(|waiter| !waiter.is_closed());
+                self.drain_waiters.push(reply);
             }
             Input::Forget(worker, reply) => drop(reply.send(self.core.handle_forget(&worker))),
             Input::ReleaseAll => self.core.release_all(now()),
@@ -208,8 +208,8 @@ impl Shard {
             Input::Call(worker, call, mut reply) => {
                 let trace = reply.begin_span(self.tracer.as_ref(), &worker, &call.verb);
                 self.read_at = now();
-                let timed = self.calls.begin(self.read_at, &call.verb);
-                self.replies.insert(call.id.clone(), (reply, timed));
+                let timer = self.calls.begin(self.read_at, &call.verb);
+                self.replies.insert(call.id.clone(), (reply, timer));
                 match trace {
                     None => self.core.handle_call(self.read_at, &worker, call),
                     Some(trace) => self.core.handle_traced_call(self.read_at, &worker, call, trace),
@@ -234,21 +234,21 @@ impl Shard {
     fn counts(&self) -> ControlCounts {
         let calls_in_flight = self.replies.len() as u64;
         let mut counts = ControlCounts { calls_in_flight, ..ControlCounts::default() };
-        self.calls.tell(&mut counts);
-        self.states.tell_counts(&mut counts);
-        self.core.tell_counts(&mut counts);
+        self.calls.collect(&mut counts);
+        self.states.collect_counts(&mut counts);
+        self.core.collect_counts(&mut counts);
         counts
     }
 
-    fn serving(&self, worker: &NodeId) -> Option<Serving> {
+    fn serving(&self, worker: &NodeId) -> Option<HostedLink> {
         let (link, fence, generation) = self.core.serving(worker)?;
-        Some(Serving { carrier: self.streams.carrier(link)?.clone(), fence, generation })
+        Some(HostedLink { carrier: self.streams.carrier(link)?.clone(), fence, generation })
     }
 
-    fn handle_handled(&mut self, mut handled: Handled) {
+    fn handle_handled(&mut self, mut handled: HandledBatch) {
         let follows = self.core.follows(&handled.worker, handled.generation, &handled.task);
-        self.states.take_back(&mut handled, follows);
-        let Handled { worker, generation, task, through, checkpoint, .. } = handled;
+        self.states.store(&mut handled, follows);
+        let HandledBatch { worker, generation, task, through, checkpoint, .. } = handled;
         self.core.handle_handled(now(), &worker, generation, &task, through, checkpoint);
     }
 
@@ -269,13 +269,13 @@ impl Shard {
         loop {
             if let Some(transmit) = self.core.poll_transmit() {
                 if transmit.frame.kind == Kind::Beat as u8 {
-                    self.see_acknowledged(transmit.link);
+                    self.report_acknowledgements(transmit.link);
                 }
                 if !self.streams.push(transmit.link, transmit.lane, transmit.frame) {
                     self.close_link(transmit.link, "the worker is not reading its stream");
                 }
-            } else if let Some((worker, task, ending)) = self.core.poll_ending() {
-                self.endings.note(&worker, task, ending);
+            } else if let Some((worker, task, exit_status)) = self.core.poll_ending() {
+                self.exit_statuses.insert(&worker, task, exit_status);
             } else if let Some(event) = self.core.poll_event() {
                 self.handle_event(event);
             } else {
@@ -283,22 +283,22 @@ impl Shard {
             }
         }
         let counts = self.core.losses();
-        if self.told_losses != counts {
-            self.told_losses = counts;
+        if self.published_losses != counts {
+            self.published_losses = counts;
             let (number, losses) = &self.losses;
             losses.send_modify(|all| all[*number] = counts);
         }
-        if !self.leavers.is_empty() && self.core.is_empty_handed() {
-            for leaver in self.leavers.drain(..) {
+        if !self.drain_waiters.is_empty() && self.core.is_empty_handed() {
+            for waiter in self.drain_waiters.drain(..) {
                 // The caller may have stopped waiting.
-                let _ = leaver.send(());
+                let _ = waiter.send(());
             }
         }
     }
 
     /// Passes the link's acknowledgement count to the core when a heartbeat is sent, so that it knows whether
     /// earlier ones arrived.
-    fn see_acknowledged(&mut self, link: LinkNumber) {
+    fn report_acknowledgements(&mut self, link: LinkNumber) {
         if let Some(count) = self.streams.carrier(link).and_then(|carrier| carrier.acknowledged()) {
             self.core.handle_acknowledged(now(), link, count);
         }
@@ -308,8 +308,8 @@ impl Shard {
         match event {
             ControlEvent::OpenEventLane(link) => self.streams.open(link, Lane::Event),
             ControlEvent::Reply(id, outcome) => {
-                if let Some((reply, timed)) = self.replies.remove(&id) {
-                    self.calls.end(self.read_at, timed, &outcome);
+                if let Some((reply, timer)) = self.replies.remove(&id) {
+                    self.calls.end(self.read_at, timer, &outcome);
                     reply.send(id, outcome);
                 }
             }
@@ -336,21 +336,21 @@ impl Shard {
             }
             ControlEvent::Labelled(worker) => drop(self.changes.send(WorkerChange::Labelled { worker })),
             ControlEvent::Redelivered(count) => drop(self.changes.send(WorkerChange::Redelivered { count })),
-            ControlEvent::Want { from, wanted } => self.tell_peer(from, wanted.into()),
+            ControlEvent::Want { from, wanted } => self.send_to_peer(from, wanted.into()),
             ControlEvent::Offer { to, mut offer, states_of } => {
                 self.states.add(&mut offer, &states_of);
-                self.tell_peer(to, offer.into());
+                self.send_to_peer(to, offer.into());
             }
-            ControlEvent::Decline { to, declined } => self.tell_peer(to, declined.into()),
+            ControlEvent::Decline { to, declined } => self.send_to_peer(to, declined.into()),
             ControlEvent::CloseLink(link, why) => self.close_link(link, why),
         }
     }
 
     /// Passes a handover message to the peer driver. If its inbox is full, the message is dropped and the
     /// request or offer is repeated later.
-    fn tell_peer(&self, to: NodeId, message: Message) {
+    fn send_to_peer(&self, to: NodeId, message: Message) {
         if let Some(peers) = self.peers.upgrade() {
-            let _ = peers.try_send(peers::Input::Tell(to, message));
+            let _ = peers.try_send(peers::Input::Handover(to, message));
         }
     }
 }

@@ -7,8 +7,8 @@ use phalanx_base::{NodeId, TraceParent};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 
+use super::hosted_link::HostedLink;
 use super::reply::Reply;
-use super::serving::Serving;
 use super::{pages, shard};
 use crate::control::{MissedWorker, ProxyCall};
 use crate::outcome::{Outcome, Reason};
@@ -16,11 +16,11 @@ use crate::wire::{CallId, HostedWorker, Hosting};
 
 /// The inboxes of this node's shards.
 #[derive(Clone)]
-pub(super) struct Local {
+pub(super) struct LocalShards {
     pub(super) shards: Arc<[mpsc::Sender<shard::Input>]>,
 }
 
-impl Local {
+impl LocalShards {
     /// Returns the inbox of the shard that `worker` belongs to.
     pub(super) fn shard(&self, worker: &NodeId) -> &mpsc::Sender<shard::Input> {
         // FNV-1a: this runs for every call and the names come from authenticated peers, so a stronger hash
@@ -36,14 +36,14 @@ impl Local {
         self.shards.iter()
     }
 
-    async fn ask<T>(
+    async fn query<T>(
         &self,
         worker: &NodeId,
         input: impl FnOnce(oneshot::Sender<T>) -> shard::Input,
     ) -> Option<T> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.shard(worker).send(input(reply)).await.ok()?;
-        answer.await.ok()
+        response.await.ok()
     }
 
     /// Passes a call to the worker's proxy, which replies shortly after the deadline at the latest. Returns
@@ -66,12 +66,12 @@ impl Local {
     pub(super) async fn call(&self, worker: &NodeId, call: ProxyCall, trace: Option<TraceParent>) -> Outcome {
         let reply = |reply| Reply::Caller(reply).in_trace(trace);
         let input = |caller| shard::Input::Call(worker.clone(), call, reply(caller));
-        let outcome = self.ask(worker, input).await;
+        let outcome = self.query(worker, input).await;
         outcome.unwrap_or(Outcome::Unknown(Reason::ShuttingDown))
     }
 
     /// Sends a message to a worker's shard, or drops it if the inbox is full.
-    pub(super) fn tell(&self, worker: &NodeId, input: shard::Input) {
+    pub(super) fn try_send(&self, worker: &NodeId, input: shard::Input) {
         let _ = self.shard(worker).try_send(input);
     }
 
@@ -83,33 +83,33 @@ impl Local {
     }
 
     pub(super) async fn hosting(&self, worker: &NodeId) -> Hosting {
-        let hosting = self.ask(worker, |reply| shard::Input::Hosting(worker.clone(), reply)).await;
+        let hosting = self.query(worker, |reply| shard::Input::Hosting(worker.clone(), reply)).await;
         hosting.unwrap_or(Hosting::Unknown)
     }
 
     pub(super) async fn hosted(&self, worker: &NodeId) -> Option<HostedWorker> {
-        self.ask(worker, |reply| shard::Input::Hosted(worker.clone(), reply)).await.flatten()
+        self.query(worker, |reply| shard::Input::Hosted(worker.clone(), reply)).await.flatten()
     }
 
     pub(super) async fn missed(&self, worker: &NodeId) -> Option<MissedWorker> {
-        self.ask(worker, |reply| shard::Input::Missed(worker.clone(), reply)).await.flatten()
+        self.query(worker, |reply| shard::Input::Missed(worker.clone(), reply)).await.flatten()
     }
 
-    pub(super) async fn serving(&self, worker: &NodeId) -> Option<Serving> {
-        self.ask(worker, |reply| shard::Input::Serving(worker.clone(), reply)).await.flatten()
+    pub(super) async fn serving(&self, worker: &NodeId) -> Option<HostedLink> {
+        self.query(worker, |reply| shard::Input::Serving(worker.clone(), reply)).await.flatten()
     }
 
     /// Returns one page of workers merged from all shards, and whether more follow. The page ends at the last
     /// name of the first shard that has more.
     pub(super) async fn page(&self, after: Option<NodeId>) -> (Vec<HostedWorker>, bool) {
-        let asked = join_all(self.shards().map(|shard| {
+        let requests = join_all(self.shards().map(|shard| {
             let after = after.clone();
             async move {
-                let (reply, answer) = oneshot::channel();
+                let (reply, response) = oneshot::channel();
                 shard.send(shard::Input::Page(after, reply)).await.ok()?;
-                answer.await.ok()
+                response.await.ok()
             }
         }));
-        pages::join_pages(asked.await.into_iter().flatten().collect())
+        pages::join_pages(requests.await.into_iter().flatten().collect())
     }
 }

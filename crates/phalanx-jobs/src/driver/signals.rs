@@ -38,7 +38,7 @@ mod tests {
     use crate::wire::CallId;
 
     #[test]
-    fn a_task_that_does_not_listen_is_told_to_stop_all_the_same() {
+    fn stop_signal_fits_in_a_full_queue() {
         let (signals, waiting) = Signals::new();
         let caller = Boot { node: NodeId::new("a").unwrap(), generation: Generation::from_u64(1) };
         let command =

@@ -18,14 +18,14 @@ use crate::wire::{FETCH_NOTE_BYTES_MAX, Frame, Kind, Opening, Receipt, TaskId, T
 
 /// The direction of a transfer.
 #[derive(Debug, Clone)]
-pub(super) enum Way {
+pub(super) enum Direction {
     /// Data flows into the task.
     Into,
     /// Data flows from the task. The note specifies which data is requested.
     From(Bytes),
 }
 
-impl Way {
+impl Direction {
     /// Creates the direction of a fetch. Fails if the note is too long.
     pub(super) fn from(note: Bytes) -> Result<Self, TransferError> {
         if note.len() <= FETCH_NOTE_BYTES_MAX {
@@ -44,43 +44,43 @@ pub(super) struct Route {
     pub(super) generation: Generation,
     pub(super) task: TaskId,
     pub(super) transfer: TransferId,
-    pub(super) way: Way,
+    pub(super) direction: Direction,
 }
 
 impl Route {
     /// Returns the opening frame to send to the worker.
     fn opening(&self, fence: Fence) -> Opening {
         let Self { generation, task, transfer, .. } = self.clone();
-        match self.way.clone() {
-            Way::Into => Opening::Transfer { fence, generation, task, transfer },
-            Way::From(note) => Opening::Fetch { fence, generation, task, transfer, note },
+        match self.direction.clone() {
+            Direction::Into => Opening::Transfer { fence, generation, task, transfer },
+            Direction::From(note) => Opening::Fetch { fence, generation, task, transfer, note },
         }
     }
 
     /// Returns the opening frame to send to the control node that hosts the worker.
     pub(super) fn peer_opening(&self) -> Opening {
         let Self { worker, generation, task, transfer, .. } = self.clone();
-        match self.way.clone() {
-            Way::Into => Opening::PeerTransfer { worker, generation, task, transfer },
-            Way::From(note) => Opening::PeerFetch { worker, generation, task, transfer, note },
+        match self.direction.clone() {
+            Direction::Into => Opening::PeerTransfer { worker, generation, task, transfer },
+            Direction::From(note) => Opening::PeerFetch { worker, generation, task, transfer, note },
         }
     }
 }
 
 /// The retry state for finding the host of a transfer's worker.
-struct Search {
+struct HostSearch {
     attempts: Attempts,
     /// The control node that was tried last.
     tried: Option<NodeId>,
-    has_looked_again: bool,
+    lookup_repeated: bool,
 }
 
-impl Search {
+impl HostSearch {
     fn new(options: &CallOptions) -> Self {
         // The caller's deadline applies only to calls. A transfer has no time limit.
         let longest = CallOptions::default().deadline.max(options.patience);
         let options = CallOptions { deadline: longest, ..options.clone() };
-        Self { attempts: Attempts::new(now(), &options, true), tried: None, has_looked_again: false }
+        Self { attempts: Attempts::new(now(), &options, true), tried: None, lookup_repeated: false }
     }
 }
 
@@ -94,7 +94,7 @@ impl ControlService {
         options: &CallOptions,
         chunks: impl ChunkStream<Item = Result<Bytes, E>> + Send,
     ) -> Result<Receipt, TransferError> {
-        let route = self.route(worker, generation, task, Way::Into);
+        let route = self.route(worker, generation, task, Direction::Into);
         let (stream, first) = self.begin(&route, options).await?;
         transfers::send(stream, &first, chunks).await
     }
@@ -108,7 +108,7 @@ impl ControlService {
         options: &CallOptions,
         note: Bytes,
     ) -> Result<Fetch, TransferError> {
-        let route = self.route(worker, generation, task, Way::from(note)?);
+        let route = self.route(worker, generation, task, Direction::from(note)?);
         let (stream, first) = self.begin(&route, options).await?;
         Ok(Fetch::new(route.transfer, stream, Some(first)))
     }
@@ -117,24 +117,26 @@ impl ControlService {
     /// does not host the worker refuses before any data is sent, so the transfer is retried elsewhere. A
     /// moving worker is waited for as it is for a call.
     async fn begin(&self, route: &Route, options: &CallOptions) -> Result<(Stream, Frame), TransferError> {
-        let mut search = Search::new(options);
+        let mut search = HostSearch::new(options);
         loop {
             let (stream, opening) = self.open(route, &mut search).await?;
             match transfers::begin(stream, &opening).await {
-                Err(TransferError::Refused(reason)) => self.pause(route, &mut search, reason).await?,
+                Err(TransferError::Refused(reason)) => {
+                    self.wait_before_retry(route, &mut search, reason).await?
+                }
                 begun => return begun,
             }
         }
     }
 
-    fn route(&self, worker: &NodeId, generation: Generation, task: &TaskId, way: Way) -> Route {
+    fn route(&self, worker: &NodeId, generation: Generation, task: &TaskId, direction: Direction) -> Route {
         // The ID is unique within this boot, which is enough for the worker to distinguish transfers.
         let transfer = TransferId(self.new_id().sequence);
-        Route { worker: worker.clone(), generation, task: task.clone(), transfer, way }
+        Route { worker: worker.clone(), generation, task: task.clone(), transfer, direction }
     }
 
     /// Opens a stream to the worker, or to the control node that should host its proxy.
-    async fn open(&self, route: &Route, search: &mut Search) -> Result<(Stream, Opening), TransferError> {
+    async fn open(&self, route: &Route, search: &mut HostSearch) -> Result<(Stream, Opening), TransferError> {
         loop {
             let location = self.locate(&route.worker, search.tried.as_ref()).await;
             search.tried = location.as_ref().ok().map(|(owner, _)| owner.clone());
@@ -148,19 +150,19 @@ impl ControlService {
                 Err(TransferError::Refused(reason)) => reason,
                 Err(_) => Reason::LinkLost,
             };
-            self.pause(route, search, reason).await?;
+            self.wait_before_retry(route, search, reason).await?;
         }
     }
 
     /// Waits for the backoff before the next attempt, or returns an error if `reason` should not be retried.
-    async fn pause(
+    async fn wait_before_retry(
         &self,
         route: &Route,
-        search: &mut Search,
+        search: &mut HostSearch,
         mut reason: Reason,
     ) -> Result<(), TransferError> {
         self.cache_location(&route.worker, None);
-        if reason == Reason::NotHosted && !std::mem::replace(&mut search.has_looked_again, true) {
+        if reason == Reason::NotHosted && !std::mem::replace(&mut search.lookup_repeated, true) {
             // Look the worker up again, because the cached host may have lost it instead of handing it over.
             let again = self.locate(&route.worker, search.tried.as_ref()).await;
             if again == Err(Reason::NotConnected) {
@@ -168,11 +170,11 @@ impl ControlService {
             }
         }
         match search.attempts.handle(now(), Outcome::NotExecuted(reason.clone())) {
-            Next::Again { pause } => {
-                sleep(pause).await;
+            Next::Retry { backoff } => {
+                sleep(backoff).await;
                 Ok(())
             }
-            Next::Finish(_) | Next::Afresh => Err(TransferError::Refused(reason)),
+            Next::Finish(_) | Next::RetryWithNewId => Err(TransferError::Refused(reason)),
         }
     }
 
@@ -189,11 +191,11 @@ impl ControlService {
 
     async fn open_peer(&self, owner: NodeId, route: &Route) -> Result<(Stream, Opening), TransferError> {
         let unreachable = TransferError::Refused(Reason::OwnerUnreachable(owner.clone()));
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         if self.0.peers.send(peers::Input::Carrier(owner, reply)).await.is_err() {
             return Err(TransferError::Refused(Reason::ShuttingDown));
         }
-        let Some(carrier) = answer.await.ok().flatten() else { return Err(unreachable) };
+        let Some(carrier) = response.await.ok().flatten() else { return Err(unreachable) };
         let stream = carrier.open(Lane::Bulk).await.map_err(|CarrierLost| TransferError::LinkLost)?;
         Ok((stream, route.peer_opening()))
     }
@@ -210,7 +212,7 @@ impl ControlService {
             begun = self.begin(&route, &options) => begun,
         };
         let has_begun = begun.is_ok();
-        splice_or_refuse(from, begun, &route.way).await;
+        splice_or_refuse(from, begun, &route.direction).await;
         has_begun
     }
 
@@ -222,16 +224,20 @@ impl ControlService {
             Err(TransferError::LinkLost) => Err(TransferError::Refused(Reason::NotHosted)),
             Err(error) => Err(error),
         };
-        splice_or_refuse(from, begun, &route.way).await;
+        splice_or_refuse(from, begun, &route.direction).await;
     }
 }
 
-async fn splice_or_refuse(mut from: Stream, begun: Result<(Stream, Frame), TransferError>, way: &Way) {
+async fn splice_or_refuse(
+    mut from: Stream,
+    begun: Result<(Stream, Frame), TransferError>,
+    direction: &Direction,
+) {
     match begun {
         Ok((to, first)) => {
-            let has_ended = matches!(way, Way::From(_)) && !is_chunk(&first);
+            let has_ended = matches!(direction, Direction::From(_)) && !is_chunk(&first);
             if from.sink.send(&[first]).await.is_ok() {
-                splice(from, to, way, has_ended).await;
+                splice(from, to, direction, has_ended).await;
             }
         }
         Err(error) => refuse(from, error).await,
@@ -259,20 +265,20 @@ fn is_chunk(frame: &Frame) -> bool {
 
 /// Relays a started transfer and the receiver's reply until either side finishes. Dropping the streams closes
 /// them for both sides. `has_ended` means that the sender has already sent its final frame.
-async fn splice(from: Stream, worker: Stream, way: &Way, has_ended: bool) {
-    let (mut sender, mut receiver) = match way {
-        Way::Into => (from, worker),
-        Way::From(_) => (worker, from),
+async fn splice(from: Stream, worker: Stream, direction: &Direction, has_ended: bool) {
+    let (mut sender, mut receiver) = match direction {
+        Direction::Into => (from, worker),
+        Direction::From(_) => (worker, from),
     };
-    if let Some(word) = carry(&mut sender, &mut receiver, has_ended).await {
+    if let Some(reply) = copy_frames(&mut sender, &mut receiver, has_ended).await {
         // A disconnected sender needs no reply.
-        let _ = sender.sink.send(&[word]).await;
+        let _ = sender.sink.send(&[reply]).await;
         sender.sink.finish();
     }
 }
 
 /// Copies frames from the sender to the receiver until either finishes. Returns the receiver's reply, if any.
-async fn carry(from: &mut Stream, to: &mut Stream, mut has_ended: bool) -> Option<Frame> {
+async fn copy_frames(from: &mut Stream, to: &mut Stream, mut has_ended: bool) -> Option<Frame> {
     let Stream { sink: to_sink, source: to_source } = to;
     let onward = async {
         while let Some(frame) = from.source.next().await.map_err(|_| Gone::Sender)? {
@@ -288,19 +294,19 @@ async fn carry(from: &mut Stream, to: &mut Stream, mut has_ended: bool) -> Optio
         Ok(())
     };
     tokio::pin!(onward);
-    let word = to_source.next();
-    tokio::pin!(word);
-    let word = tokio::select! {
+    let reply = to_source.next();
+    tokio::pin!(reply);
+    let reply = tokio::select! {
         biased;
-        early = &mut word => early,
+        early = &mut reply => early,
         sent = &mut onward => match sent {
             // A receiver that stops reading sends a reason, which may still be in flight.
-            Ok(()) | Err(Gone::Receiver) => word.await,
+            Ok(()) | Err(Gone::Receiver) => reply.await,
             // The sender no longer waits for a reply, and the receiver must not wait for more data.
             Err(Gone::Sender) => return None,
         },
     };
-    word.ok().flatten()
+    reply.ok().flatten()
 }
 
 #[cfg(test)]
@@ -337,10 +343,10 @@ mod tests {
     }
 
     #[test]
-    fn nobody_waits_for_the_rest_of_a_transfer_whose_sender_is_gone() {
+    fn splice_ends_when_sender_disconnects() {
         let first = Frame { kind: Kind::Chunk as u8, body: Bytes::from_static(b"half") };
-        let way = Way::From(Bytes::new());
-        let spliced = splice_or_refuse(stream(true), Ok((stream(false), first)), &way);
+        let direction = Direction::From(Bytes::new());
+        let spliced = splice_or_refuse(stream(true), Ok((stream(false), first)), &direction);
         assert!(spliced.now_or_never().is_some());
     }
 }

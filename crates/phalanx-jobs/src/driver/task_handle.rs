@@ -12,8 +12,8 @@ use futures_util::{Stream as ChunkStream, stream};
 use phalanx_base::{Generation, NodeId, TraceParent};
 use tokio::time::sleep;
 
-use super::call::Entrance;
-use super::called::Called;
+use super::call::EntryPoint;
+use super::call_result::CallResult;
 use super::fetch::Fetch;
 use super::now;
 use crate::attempts::{Attempts, CallOptions};
@@ -28,7 +28,7 @@ const OUTPUT_ROUND: Duration = Duration::from_secs(60);
 
 /// The delay before repeating a refused query for a task's end, which prevents a busy loop if the refusal is
 /// immediate.
-pub(super) const ROUND_PAUSE: Duration = Duration::from_millis(100);
+pub(super) const ROUND_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The outcome of a call that was not executed because the worker has restarted.
 const OTHER_BOOT: Outcome = Outcome::NotExecuted(Reason::OtherGeneration);
@@ -38,26 +38,26 @@ const NOT_KEPT: Outcome = Outcome::NotExecuted(Reason::NoSuchTask);
 
 /// A handle to a task on a worker. Cheap to clone. Dropping it does not affect the task.
 pub struct TaskHandle<C> {
-    service: Entrance,
+    entry_point: EntryPoint,
     worker: NodeId,
     task: TaskId,
     options: CallOptions,
     shared: Arc<Mutex<Shared>>,
     /// A lock held while a command is numbered and sent, so that commands cannot be reordered. It is never
     /// held across an await.
-    turn: Arc<Mutex<()>>,
+    send_lock: Arc<Mutex<()>>,
     class: PhantomData<fn() -> C>,
 }
 
 impl<C> Clone for TaskHandle<C> {
     fn clone(&self) -> Self {
         Self {
-            service: self.service.clone(),
+            entry_point: self.entry_point.clone(),
             worker: self.worker.clone(),
             task: self.task.clone(),
             options: self.options.clone(),
             shared: self.shared.clone(),
-            turn: self.turn.clone(),
+            send_lock: self.send_lock.clone(),
             class: PhantomData,
         }
     }
@@ -72,26 +72,26 @@ struct Shared {
     stream: CommandStream,
     next: u64,
     /// The number of commands in the stream that have received an outcome.
-    answered: u64,
+    completed: u64,
 }
 
 /// A command's position in its command stream.
-struct Place {
+struct CommandPosition {
     stream: CommandStream,
     sequence: u64,
 }
 
 impl<C: JobClass> TaskHandle<C> {
     pub(super) fn new(
-        service: Entrance,
+        entry_point: EntryPoint,
         worker: NodeId,
         generation: Generation,
         task: TaskId,
         options: CallOptions,
     ) -> Self {
-        let stream = CommandStream(service.new_id());
-        let shared = Arc::new(Mutex::new(Shared { generation, stream, next: 0, answered: 0 }));
-        Self { service, worker, task, options, shared, turn: Arc::default(), class: PhantomData }
+        let stream = CommandStream(entry_point.new_id());
+        let shared = Arc::new(Mutex::new(Shared { generation, stream, next: 0, completed: 0 }));
+        Self { entry_point, worker, task, options, shared, send_lock: Arc::default(), class: PhantomData }
     }
 
     /// Returns the task's cluster-wide ID.
@@ -110,7 +110,7 @@ impl<C: JobClass> TaskHandle<C> {
     /// [`WorkerHandle::in_trace`](crate::WorkerHandle::in_trace).
     #[must_use]
     pub fn in_trace(mut self, trace: TraceParent) -> Self {
-        self.service = self.service.in_trace(trace);
+        self.entry_point = self.entry_point.in_trace(trace);
         self
     }
 
@@ -124,15 +124,15 @@ impl<C: JobClass> TaskHandle<C> {
         let body = codec::encode(&command).map_err(CallError::NotExecuted)?;
         let mut attempts = Attempts::new(now(), &self.options, true);
         let boot = Some(self.generation());
-        let (called, alone) = self.send_command(boot, body.clone(), &mut attempts).await;
+        let (result, alone) = self.send_command(boot, body.clone(), &mut attempts).await;
         // Retry on a new boot only if no other command was in flight, because an earlier one must not arrive
         // after this one.
-        if !alone || called.outcome != OTHER_BOOT {
-            return called.outcome.typed();
+        if !alone || result.outcome != OTHER_BOOT {
+            return result.outcome.typed();
         }
-        let mut attempts = attempts.anew(now());
+        let mut attempts = attempts.restart(now());
         let (again, _) = self.send_command(None, body, &mut attempts).await;
-        self.take_later(called, again).typed()
+        self.merge_retry(result, again).typed()
     }
 
     /// Sends a command to the given boot of the worker, or to the current one if `boot` is `None`. Also
@@ -142,58 +142,58 @@ impl<C: JobClass> TaskHandle<C> {
         boot: Option<Generation>,
         body: Bytes,
         attempts: &mut Attempts,
-    ) -> (Called, bool) {
+    ) -> (CallResult, bool) {
         let mut sending = pin!(async {
-            let place = self.begin_command();
-            let (task, stream) = (self.task.clone(), place.stream.clone());
-            let verb = Verb::Command { task, stream, sequence: place.sequence, body };
-            (place, self.service.call_in(&self.worker, &verb, boot, attempts).await)
+            let position = self.begin_command();
+            let (task, stream) = (self.task.clone(), position.stream.clone());
+            let verb = Verb::Command { task, stream, sequence: position.sequence, body };
+            (position, self.entry_point.call_in(&self.worker, &verb, boot, attempts).await)
         });
         // If the worker's location is cached, the first poll sends the call.
         let first = poll_fn(|cx| {
-            let _turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
+            let _guard = self.send_lock.lock().unwrap_or_else(PoisonError::into_inner);
             Poll::Ready(sending.as_mut().poll(cx))
         });
-        let (place, called) = match first.await {
+        let (position, result) = match first.await {
             Poll::Ready(sent) => sent,
             Poll::Pending => sending.await,
         };
-        let alone = self.end_command(&place, &called.outcome);
-        (called, alone)
+        let alone = self.end_command(&position, &result.outcome);
+        (result, alone)
     }
 
     /// Chooses the outcome of a call that was refused because the worker had restarted and was then retried
     /// on the current boot.
-    fn take_later(&self, first: Called, again: Called) -> Outcome {
+    fn merge_retry(&self, first: CallResult, again: CallResult) -> Outcome {
         if again.outcome == NOT_KEPT {
             return first.outcome;
         }
         // A call that the worker did not accept gives no evidence that this boot has the task.
         if !matches!(again.outcome, Outcome::NotExecuted(_) | Outcome::Unknown(_)) {
-            self.go_on_in(again.generation);
+            self.update_generation(again.generation);
         }
         again.outcome
     }
 
-    fn begin_command(&self) -> Place {
+    fn begin_command(&self) -> CommandPosition {
         let mut shared = self.shared();
         let sequence = shared.next;
         shared.next += 1;
-        Place { stream: shared.stream.clone(), sequence }
+        CommandPosition { stream: shared.stream.clone(), sequence }
     }
 
     /// Records a command's outcome and returns whether it was the only one in flight. A command that was not
     /// accepted leaves a gap in the sequence, so later commands start a new stream.
-    fn end_command(&self, place: &Place, outcome: &Outcome) -> bool {
+    fn end_command(&self, position: &CommandPosition, outcome: &Outcome) -> bool {
         let mut shared = self.shared();
-        if shared.stream != place.stream {
+        if shared.stream != position.stream {
             return false;
         }
-        let alone = shared.answered == place.sequence && shared.next == place.sequence + 1;
-        shared.answered += 1;
+        let alone = shared.completed == position.sequence && shared.next == position.sequence + 1;
+        shared.completed += 1;
         if matches!(outcome, Outcome::NotExecuted(_) | Outcome::Unknown(_)) {
-            shared.stream = CommandStream(self.service.new_id());
-            (shared.next, shared.answered) = (0, 0);
+            shared.stream = CommandStream(self.entry_point.new_id());
+            (shared.next, shared.completed) = (0, 0);
         }
         alone
     }
@@ -207,7 +207,7 @@ impl<C: JobClass> TaskHandle<C> {
     }
 
     /// Records that the task runs in the given boot of its worker.
-    fn go_on_in(&self, boot: Option<Generation>) {
+    fn update_generation(&self, boot: Option<Generation>) {
         let mut shared = self.shared();
         shared.generation = boot.map_or(shared.generation, |boot| shared.generation.max(boot));
     }
@@ -236,15 +236,15 @@ impl<C: JobClass> TaskHandle<C> {
         let mut boot = Some(self.generation());
         loop {
             let verb = Verb::Output { task: self.task.clone() };
-            let called = self.service.call_in(&self.worker, &verb, boot, &mut attempts).await;
+            let called = self.entry_point.call_in(&self.worker, &verb, boot, &mut attempts).await;
             match called.outcome {
                 Outcome::Done(body) => {
-                    self.go_on_in(called.generation);
+                    self.update_generation(called.generation);
                     return codec::decode_end(&body).map_err(TaskError::Aborted)?.typed();
                 }
                 // The task is still running in that boot.
                 Outcome::Aborted(Reason::DeadlineExceeded) => {
-                    self.go_on_in(called.generation);
+                    self.update_generation(called.generation);
                     boot = called.generation;
                 }
                 Outcome::Unknown(Reason::DeadlineExceeded)
@@ -252,9 +252,9 @@ impl<C: JobClass> TaskHandle<C> {
                 Outcome::NotExecuted(Reason::OtherGeneration) | Outcome::Unknown(Reason::OtherGeneration) => {
                     // The current boot may have kept the task. If that boot has ended too, try the next one.
                     if boot.take().is_none() {
-                        sleep(ROUND_PAUSE).await;
+                        sleep(ROUND_BACKOFF).await;
                     }
-                    attempts = attempts.anew(now());
+                    attempts = attempts.restart(now());
                 }
                 // A later boot does not know the task, so it was not kept.
                 Outcome::NotExecuted(Reason::NoSuchTask) | Outcome::Unknown(Reason::NoSuchTask)
@@ -266,7 +266,7 @@ impl<C: JobClass> TaskHandle<C> {
                 Outcome::NotExecuted(reason) | Outcome::Unknown(reason)
                     if attempts.waits_for(now(), &reason) =>
                 {
-                    sleep(ROUND_PAUSE).await;
+                    sleep(ROUND_BACKOFF).await;
                 }
                 Outcome::Aborted(reason) | Outcome::NotExecuted(reason) | Outcome::Unknown(reason) => {
                     return Err(TaskError::Unknown(reason));
@@ -312,7 +312,7 @@ impl<C: JobClass> TaskHandle<C> {
         chunks: impl ChunkStream<Item = Result<Bytes, E>> + Send,
     ) -> Result<Receipt, TransferError> {
         let generation = self.generation();
-        self.service.send(&self.worker, generation, &self.task, &self.options, chunks).await
+        self.entry_point.send(&self.worker, generation, &self.task, &self.options, chunks).await
     }
 
     /// Sends in-memory bytes to the task, like [`TaskHandle::send`].
@@ -336,7 +336,7 @@ impl<C: JobClass> TaskHandle<C> {
     /// [`FETCH_NOTE_BYTES_MAX`](crate::wire::FETCH_NOTE_BYTES_MAX) is refused with [`Reason::TooLarge`].
     pub async fn fetch(&self, note: impl Into<Bytes>) -> Result<Fetch, TransferError> {
         let generation = self.generation();
-        self.service.fetch(&self.worker, generation, &self.task, &self.options, note.into()).await
+        self.entry_point.fetch(&self.worker, generation, &self.task, &self.options, note.into()).await
     }
 
     /// Makes a call about the task to the worker boot that ran it, and retries on the current boot if the
@@ -344,12 +344,12 @@ impl<C: JobClass> TaskHandle<C> {
     async fn call(&self, verb: Verb) -> Outcome {
         let mut attempts = Attempts::new(now(), &self.options, true);
         let boot = Some(self.generation());
-        let called = self.service.call_in(&self.worker, &verb, boot, &mut attempts).await;
-        if called.outcome != OTHER_BOOT {
-            return called.outcome;
+        let result = self.entry_point.call_in(&self.worker, &verb, boot, &mut attempts).await;
+        if result.outcome != OTHER_BOOT {
+            return result.outcome;
         }
-        let mut attempts = attempts.anew(now());
-        let again = self.service.call_in(&self.worker, &verb, None, &mut attempts).await;
-        self.take_later(called, again)
+        let mut attempts = attempts.restart(now());
+        let again = self.entry_point.call_in(&self.worker, &verb, None, &mut attempts).await;
+        self.merge_retry(result, again)
     }
 }

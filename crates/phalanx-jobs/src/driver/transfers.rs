@@ -7,14 +7,17 @@ use futures_util::{Stream as ChunkStream, StreamExt};
 use phalanx_base::planted;
 
 use crate::carrier::{CarrierLost, FrameSink, Stream};
-use crate::outcome::{Reason, shortened};
-use crate::transfer::{Piece, TransferError};
+use crate::outcome::{Reason, truncate_reason};
+use crate::transfer::{IncomingItem, TransferError};
 use crate::wire::{CHUNK_BYTES_MAX, Chunk, Frame, Kind, Opening, Receipt, TransferEnd, TransferReply};
 
 /// Receives one transfer for a task, or sends the reason for refusing it. Returns the number of bytes if the
 /// transfer completed.
-pub(super) async fn receive(mut stream: Stream, taken: Result<Sender<Piece>, Reason>) -> Option<u64> {
-    let reply = match taken {
+pub(super) async fn receive(
+    mut stream: Stream,
+    accepted: Result<Sender<IncomingItem>, Reason>,
+) -> Option<u64> {
+    let reply = match accepted {
         Ok(pieces) => match receive_pieces(&mut stream, pieces).await {
             Some(reply) => reply,
             // The link is lost, so no reply can be sent.
@@ -33,7 +36,7 @@ pub(super) async fn receive(mut stream: Stream, taken: Result<Sender<Piece>, Rea
 
 /// Signals the sender to start and forwards its chunks to the task. Returns the final reply, or `None` if the
 /// link is lost.
-async fn receive_pieces(stream: &mut Stream, pieces: Sender<Piece>) -> Option<TransferReply> {
+async fn receive_pieces(stream: &mut Stream, pieces: Sender<IncomingItem>) -> Option<TransferReply> {
     // If this send fails, the next read fails too and handles the error.
     let _ = stream.sink.send(&[TransferReply::Begun.to_frame()]).await;
     let mut hasher = blake3::Hasher::new();
@@ -41,7 +44,7 @@ async fn receive_pieces(stream: &mut Stream, pieces: Sender<Piece>) -> Option<Tr
         let frame = match stream.source.next().await {
             Ok(Some(frame)) => frame,
             Ok(None) | Err(CarrierLost) => {
-                let _ = pieces.send(Piece::Failed(TransferError::LinkLost)).await;
+                let _ = pieces.send(IncomingItem::Failed(TransferError::LinkLost)).await;
                 return None;
             }
         };
@@ -50,7 +53,7 @@ async fn receive_pieces(stream: &mut Stream, pieces: Sender<Piece>) -> Option<Tr
             if planted!("dropped-chunk") && hasher.count() > CHUNK_BYTES_MAX as u64 {
                 continue;
             }
-            if pieces.send(Piece::Chunk(frame.body)).await.is_err() {
+            if pieces.send(IncomingItem::Chunk(frame.body)).await.is_err() {
                 return Some(TransferReply::Abandoned);
             }
             continue;
@@ -58,15 +61,15 @@ async fn receive_pieces(stream: &mut Stream, pieces: Sender<Piece>) -> Option<Tr
         let receipt = Receipt { bytes: hasher.count(), blake3: *hasher.finalize().as_bytes() };
         let announced = TransferEnd::from_frame(&frame);
         if announced != Ok(TransferEnd { bytes: receipt.bytes, blake3: receipt.blake3 }) {
-            let _ = pieces.send(Piece::Failed(TransferError::Corrupt)).await;
+            let _ = pieces.send(IncomingItem::Failed(TransferError::Corrupt)).await;
             return Some(TransferReply::Corrupt);
         }
         let (seen, wait) = async_channel::bounded(1);
-        let is_told = pieces.send(Piece::End(receipt.clone(), seen)).await.is_ok();
+        let is_queued = pieces.send(IncomingItem::End(receipt.clone(), seen)).await.is_ok();
         // A task that ends leaves unread pieces in the channel, and they are dropped only when both ends are.
         // Drop this end so that the wait below can finish.
         drop(pieces);
-        let ended = is_told && wait.recv().await.is_ok();
+        let ended = is_queued && wait.recv().await.is_ok();
         return Some(if ended { TransferReply::Received(receipt) } else { TransferReply::Abandoned });
     }
 }
@@ -135,7 +138,7 @@ async fn send_chunks<E: std::fmt::Display>(
     let lost = |_: CarrierLost| TransferError::LinkLost;
     let mut chunks = std::pin::pin!(chunks);
     while let Some(chunk) = chunks.next().await {
-        let mut chunk = chunk.map_err(|error| TransferError::Source(shortened(&error.to_string())))?;
+        let mut chunk = chunk.map_err(|error| TransferError::Source(truncate_reason(&error.to_string())))?;
         hasher.update(&chunk);
         while !chunk.is_empty() {
             let piece = chunk.split_to(chunk.len().min(CHUNK_BYTES_MAX));
@@ -163,9 +166,9 @@ mod tests {
     use crate::wire::TransferId;
 
     /// A sink that forwards every written frame to a channel.
-    struct Told(Sender<Frame>);
+    struct ChannelSink(Sender<Frame>);
 
-    impl FrameSink for Told {
+    impl FrameSink for ChannelSink {
         fn send<'a>(&'a mut self, frames: &'a [Frame]) -> BoxFuture<'a, Result<(), CarrierLost>> {
             async move {
                 for frame in frames {
@@ -180,9 +183,9 @@ mod tests {
     }
 
     /// A source that yields the given frames and then stays pending forever.
-    struct Says(Vec<Frame>);
+    struct ScriptedSource(Vec<Frame>);
 
-    impl FrameSource for Says {
+    impl FrameSource for ScriptedSource {
         fn next(&mut self) -> BoxFuture<'_, Result<Option<Frame>, CarrierLost>> {
             match self.0.is_empty() {
                 true => std::future::pending().boxed(),
@@ -192,12 +195,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_transfer_that_waits_for_a_task_that_ends_is_abandoned() {
+    async fn queued_transfer_is_abandoned_when_task_ends() {
         let chunk = Bytes::from_static(b"some");
         let end = TransferEnd { bytes: 4, blake3: *blake3::hash(&chunk).as_bytes() };
-        let source = Says(vec![Chunk(chunk).into_frame(), end.to_frame()]);
-        let (told, tells) = async_channel::bounded(8);
-        let stream = Stream { sink: Box::new(Told(told)), source: Box::new(source) };
+        let source = ScriptedSource(vec![Chunk(chunk).into_frame(), end.to_frame()]);
+        let (frame_sender, sent_frames) = async_channel::bounded(8);
+        let stream = Stream { sink: Box::new(ChannelSink(frame_sender)), source: Box::new(source) };
         let (pieces, transfer) = Transfer::new(TransferId(1));
         let mut receiving = std::pin::pin!(receive(stream, Ok(pieces)));
         assert!(
@@ -206,7 +209,7 @@ mod tests {
         );
         drop(transfer);
         timeout(Duration::from_secs(10), receiving).await.expect("the sender should get a reply");
-        let replies = std::iter::from_fn(|| tells.try_recv().ok());
+        let replies = std::iter::from_fn(|| sent_frames.try_recv().ok());
         let replies: Vec<_> = replies.map(|frame| TransferReply::from_frame(&frame).unwrap()).collect();
         assert_eq!(replies, [TransferReply::Begun, TransferReply::Abandoned]);
     }

@@ -75,7 +75,7 @@ impl WorkerHandle {
         task: &TaskId,
         generation: Generation,
     ) -> Result<EndSummary, TaskError<Nothing>> {
-        match self.handle_of::<Any>(generation, task.clone()).output().await {
+        match self.task_handle::<Any>(generation, task.clone()).output().await {
             Ok(()) => Ok(EndSummary::Done),
             Err(TaskError::Failed(())) => Ok(EndSummary::Failed),
             Err(TaskError::Stopped) => Ok(EndSummary::Stopped),

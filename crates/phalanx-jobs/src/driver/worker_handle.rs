@@ -5,8 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use phalanx_base::{Generation, NodeId, TraceParent};
 
-use super::call::Entrance;
-use super::called::Called;
+use super::call::EntryPoint;
+use super::call_result::CallResult;
 use super::control::ControlService;
 use super::gateway::Gateway;
 use super::operation_error::OperationError;
@@ -16,19 +16,19 @@ use crate::class::{JobClass, Nothing};
 use crate::codec;
 use crate::operations::{Operation, OperationReply, Operations};
 use crate::outcome::{CallError, Outcome, Reason};
-use crate::shelf;
+use crate::pinned_input;
 use crate::wire::{ClassId, Instance, OnDisconnect, TaskId, Verb};
 
 /// A handle for calling a worker by name. It is cheap to clone, and creating or dropping it has no side
 /// effects.
 #[derive(Clone)]
 pub struct WorkerHandle {
-    service: Entrance,
+    service: EntryPoint,
     worker: NodeId,
     options: CallOptions,
     on_disconnect: OnDisconnect,
     instance: Option<Instance>,
-    held: Option<u128>,
+    pin: Option<u128>,
 }
 
 impl ControlService {
@@ -36,7 +36,7 @@ impl ControlService {
     /// through the handle fail.
     #[must_use]
     pub fn worker(&self, worker: NodeId) -> WorkerHandle {
-        WorkerHandle::new(Entrance::Control(self.clone()), worker)
+        WorkerHandle::new(EntryPoint::Control(self.clone()), worker)
     }
 }
 
@@ -45,14 +45,14 @@ impl Gateway {
     /// through the handle fail.
     #[must_use]
     pub fn worker(&self, worker: NodeId) -> WorkerHandle {
-        WorkerHandle::new(Entrance::Gateway(self.clone()), worker)
+        WorkerHandle::new(EntryPoint::Gateway(self.clone()), worker)
     }
 }
 
 impl WorkerHandle {
-    fn new(service: Entrance, worker: NodeId) -> Self {
+    fn new(service: EntryPoint, worker: NodeId) -> Self {
         let (options, on_disconnect) = (CallOptions::default(), OnDisconnect::default());
-        Self { service, worker, options, on_disconnect, instance: None, held: None }
+        Self { service, worker, options, on_disconnect, instance: None, pin: None }
     }
 
     /// Returns the worker's name.
@@ -122,7 +122,7 @@ impl WorkerHandle {
     /// A pin can be used by only one task. See [`Shelf`](crate::Shelf).
     #[must_use]
     pub fn beside(mut self, held: u128) -> Self {
-        self.held = Some(held);
+        self.pin = Some(held);
         self
     }
 
@@ -148,7 +148,7 @@ impl WorkerHandle {
         let body = codec::encode(&task).map_err(CallError::NotExecuted)?;
         let called = self.start_body(codec::class_id::<C>(), body, None).await;
         match (called.outcome, called.generation) {
-            (Outcome::Done(_), Some(generation)) => Ok(self.handle_of(generation, TaskId(called.id))),
+            (Outcome::Done(_), Some(generation)) => Ok(self.task_handle(generation, TaskId(called.id))),
             (outcome, _) => match outcome.typed::<(), C::Error>() {
                 Err(error) => Err(error),
                 Ok(()) => Err(CallError::Unknown(Reason::OtherGeneration)),
@@ -181,7 +181,7 @@ impl WorkerHandle {
             let other = Reason::OtherVersion { ours: C::VERSION, theirs: class.version };
             return Err(CallError::NotExecuted(other));
         }
-        Ok(self.handle_of(generation, task.clone()))
+        Ok(self.task_handle(generation, task.clone()))
     }
 
     /// Asks a task to stop, and kills it if it is still running after `grace`. Has no effect on a finished
@@ -194,7 +194,7 @@ impl WorkerHandle {
     /// [`Reason::NoSuchTask`] if the task is unknown or already forgotten.
     pub async fn stop_task(&self, task: &TaskId, grace: Duration) -> Result<(), OperationError> {
         let grace_ms = u64::try_from(grace.as_millis()).unwrap_or(u64::MAX);
-        self.tell(Verb::Stop { task: task.clone(), grace_ms }).await
+        self.call_without_reply(Verb::Stop { task: task.clone(), grace_ms }).await
     }
 
     /// Kills a task immediately by dropping its future. Has no effect on a finished task.
@@ -203,24 +203,29 @@ impl WorkerHandle {
     ///
     /// Same as [`stop_task`](Self::stop_task).
     pub async fn kill_task(&self, task: &TaskId) -> Result<(), OperationError> {
-        self.tell(Verb::Kill { task: task.clone() }).await
+        self.call_without_reply(Verb::Kill { task: task.clone() }).await
     }
 
-    async fn tell(&self, verb: Verb) -> Result<(), OperationError> {
+    async fn call_without_reply(&self, verb: Verb) -> Result<(), OperationError> {
         match self.service.call(&self.worker, &verb, None, &self.options).await.outcome {
             Outcome::Done(_) => Ok(()),
             outcome => outcome.typed(),
         }
     }
 
-    pub(super) async fn start_body(&self, class: ClassId, body: Bytes, bound: Option<Generation>) -> Called {
+    pub(super) async fn start_body(
+        &self,
+        class: ClassId,
+        body: Bytes,
+        bound: Option<Generation>,
+    ) -> CallResult {
         let (on_disconnect, instance) = (self.on_disconnect, self.instance.clone());
-        let body = self.held.map_or(body.clone(), |held| shelf::join(&body, held));
+        let body = self.pin.map_or(body.clone(), |pin| pinned_input::join(&body, pin));
         let verb = Verb::Start { class, body, on_disconnect, instance };
         self.service.call(&self.worker, &verb, bound, &self.options).await
     }
 
-    pub(super) fn handle_of<C: JobClass>(&self, generation: Generation, task: TaskId) -> TaskHandle<C> {
+    pub(super) fn task_handle<C: JobClass>(&self, generation: Generation, task: TaskId) -> TaskHandle<C> {
         let (service, worker, options) = (self.service.clone(), self.worker.clone(), self.options.clone());
         TaskHandle::new(service, worker, generation, task, options)
     }

@@ -82,7 +82,7 @@ mod tests {
     use bytes::Bytes;
 
     #[test]
-    fn repeats_are_dropped_and_holes_are_seen() {
+    fn duplicates_and_missing_entries_are_detected() {
         let event = EventBody::Emitted(Bytes::new());
         let mut cursor = Cursor::default();
         assert!(cursor.resume(3));

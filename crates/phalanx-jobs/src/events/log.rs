@@ -45,11 +45,11 @@ pub struct Log {
     sent: u64,
     /// The highest sequence number sent in any session. An owner cannot have handled more, so this bounds
     /// acknowledgements.
-    reached: u64,
+    highest_sent: u64,
     pub(super) acked: u64,
     /// The entries sent in this session and not yet acknowledged. An entry counts even if it has since been
     /// evicted, because the receiver may still hold it.
-    pub(super) under_way: VecDeque<UnderWay>,
+    pub(super) in_flight: VecDeque<InFlight>,
     pub(super) checkpoint: Option<Bytes>,
     /// Whether the task has ended, so that no more entries follow.
     pub(super) ended: bool,
@@ -57,7 +57,7 @@ pub struct Log {
 
 /// An entry that was sent but not acknowledged: its last sequence number and its size.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct UnderWay {
+pub(super) struct InFlight {
     through: u64,
     bytes: usize,
 }
@@ -83,9 +83,9 @@ impl Log {
             bytes: 0,
             next: 1,
             sent: 0,
-            reached: 0,
+            highest_sent: 0,
             acked: 0,
-            under_way: VecDeque::new(),
+            in_flight: VecDeque::new(),
             checkpoint: None,
             ended: false,
         }
@@ -103,7 +103,7 @@ impl Log {
     }
 
     /// Assigns `trace` to the next entry that is appended.
-    pub(super) fn note_trace(&mut self, trace: TraceParent) {
+    pub(super) fn set_next_trace(&mut self, trace: TraceParent) {
         self.traces.insert(self.next, trace);
     }
 
@@ -125,7 +125,7 @@ impl Log {
     /// Rewinds the send position for a new session, so that unacknowledged entries are resent.
     pub(super) fn rewind(&mut self) {
         self.sent = self.acked;
-        self.under_way.clear();
+        self.in_flight.clear();
     }
 
     /// Returns the send position. Used only by the injected bug that treats sent events as acknowledged.
@@ -138,22 +138,22 @@ impl Log {
     pub(super) fn send(&mut self) -> Option<Entry> {
         let entry = self.first_unsent()?.clone();
         self.sent = entry.through();
-        self.reached = self.reached.max(self.sent);
-        self.under_way.push_back(UnderWay { through: self.sent, bytes: entry.bytes() });
+        self.highest_sent = self.highest_sent.max(self.sent);
+        self.in_flight.push_back(InFlight { through: self.sent, bytes: entry.bytes() });
         Some(entry)
     }
 
     /// Acknowledges all entries up to and including `through`, and returns the capacity that this frees.
     pub(super) fn ack(&mut self, through: u64, checkpoint: Option<Bytes>) -> Freed {
         let mut freed = Freed::default();
-        let through = through.min(self.reached);
+        let through = through.min(self.highest_sent);
         if through <= self.acked {
             return freed;
         }
         while let Some(first) = self.entries.pop_front_if(|first| first.through() <= through) {
             freed.bytes += first.bytes();
         }
-        while let Some(first) = self.under_way.pop_front_if(|first| first.through <= through) {
+        while let Some(first) = self.in_flight.pop_front_if(|first| first.through <= through) {
             freed.in_flight += 1;
             freed.in_flight_bytes += first.bytes;
         }
@@ -187,7 +187,7 @@ impl Log {
 
     /// Evicts the oldest event by merging it into a gap at the head of the log. Returns the bytes freed, or
     /// `None` if nothing can be evicted.
-    pub(super) fn push_out_oldest(&mut self) -> Option<usize> {
+    pub(super) fn evict_oldest(&mut self) -> Option<usize> {
         let before = self.bytes;
         let victim = self.victim()?;
         let entry = self.entries.remove(victim)?;

@@ -41,7 +41,7 @@ pub struct Outbox {
     closed: u64,
     /// The task whose entry was sent last. Round-robin sending continues after it, so that one busy task
     /// cannot starve the others.
-    turn: Option<TaskId>,
+    last_served: Option<TaskId>,
     /// The number of events that tasks have emitted. `lost` counts those that were evicted.
     emitted: u64,
     lost: u64,
@@ -58,7 +58,7 @@ impl Outbox {
             in_flight: 0,
             in_flight_bytes: 0,
             closed: 0,
-            turn: None,
+            last_served: None,
             emitted: 0,
             lost: 0,
         }
@@ -81,7 +81,7 @@ impl Outbox {
         self.emitted += u64::from(matches!(body, EventBody::Emitted(_)));
         self.bytes += log.push(body);
         while log.len() > LOG_ENTRIES_MAX
-            && let Some(freed) = log.push_out_oldest()
+            && let Some(freed) = log.evict_oldest()
         {
             self.bytes -= freed;
             self.lost += 1;
@@ -90,7 +90,7 @@ impl Outbox {
             // Skip logs with nothing to evict: the largest one may hold only its task's end.
             let with_victims = self.logs.values_mut().filter(|log| log.has_victim());
             let Some(largest) = with_victims.max_by_key(|log| log.bytes) else { break };
-            let Some(freed) = largest.push_out_oldest() else { break };
+            let Some(freed) = largest.evict_oldest() else { break };
             self.bytes -= freed;
             self.lost += 1;
         }
@@ -101,7 +101,7 @@ impl Outbox {
     /// the task has ended.
     pub fn push_traced(&mut self, task: &TaskId, body: EventBody, trace: TraceParent) -> bool {
         if let Some(log) = self.logs.get_mut(task).filter(|log| !log.ended) {
-            log.note_trace(trace);
+            log.set_next_trace(trace);
         }
         self.push(task, body)
     }
@@ -135,7 +135,7 @@ impl Outbox {
         let entry = self.logs.get_mut(&task)?.send()?;
         self.in_flight += 1;
         self.in_flight_bytes += entry.bytes();
-        self.turn = Some(task.clone());
+        self.last_served = Some(task.clone());
         Some((task, entry))
     }
 
@@ -172,7 +172,7 @@ impl Outbox {
     }
 
     /// Writes the numbers of emitted and evicted events, and the buffered bytes, to `counts`.
-    pub(crate) fn tell_counts(&self, counts: &mut WorkerCounts) {
+    pub(crate) fn report_counts(&self, counts: &mut WorkerCounts) {
         (counts.events_emitted, counts.events_lost) = (self.emitted, self.lost);
         counts.outbox_bytes = self.bytes as u64;
     }
@@ -191,8 +191,8 @@ impl Outbox {
 
     fn next_with_unsent(&self) -> Option<TaskId> {
         let unsent = |(_, log): &(&TaskId, &Log)| log.first_unsent().is_some();
-        let after = self.turn.as_ref().and_then(|turn| {
-            self.logs.range((std::ops::Bound::Excluded(turn), std::ops::Bound::Unbounded)).find(unsent)
+        let after = self.last_served.as_ref().and_then(|last_served| {
+            self.logs.range((std::ops::Bound::Excluded(last_served), std::ops::Bound::Unbounded)).find(unsent)
         });
         after.or_else(|| self.logs.iter().find(unsent)).map(|(task, _)| task.clone())
     }
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn an_overflow_is_one_gap_at_the_head() {
+    fn overflow_creates_one_gap_at_the_head() {
         let mut outbox = Outbox::new(4 * (ENTRY_OVERHEAD_BYTES + 10));
         outbox.open(task(1), class(), None);
         for _ in 0..9 {
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_ends_with_the_last_acknowledgement() {
+    fn log_is_removed_after_final_acknowledgement() {
         let mut outbox = Outbox::new(1 << 20);
         outbox.open(task(1), class(), None);
         outbox.push(&task(1), EventBody::Emitted(Bytes::new()));
@@ -310,7 +310,7 @@ mod tests {
                     }
                 }
                 prop_assert!(outbox.bytes <= 1_500 + 2 * ENTRY_OVERHEAD_BYTES);
-                prop_assert_eq!(outbox.in_flight, outbox.logs.values().map(|log| log.under_way.len()).sum::<usize>());
+                prop_assert_eq!(outbox.in_flight, outbox.logs.values().map(|log| log.in_flight.len()).sum::<usize>());
                 prop_assert!(outbox.in_flight <= EVENTS_IN_FLIGHT_MAX);
                 prop_assert_eq!(outbox.bytes, outbox.logs.values().map(|log| log.bytes).sum::<usize>());
             }

@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn an_orphan_takes_the_first_and_a_live_owner_stays() {
+    fn unowned_worker_accepts_first_claim_and_keeps_live_owner() {
         let now = Instant::now();
         let mut arbiter = Arbiter::default();
         assert_eq!(
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn who_sees_the_owner_down_wins_only_with_more_knowledge_and_after_a_while() {
+    fn claim_against_down_owner_needs_newer_roster_and_hold_time() {
         let now = Instant::now();
         let mut arbiter = Arbiter::default();
         arbiter.handle_attach(now, LinkNumber(1), &boot("b", 1), &attach(5, 0, None), false);
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn whom_the_owner_has_given_it_to_wins_at_once() {
+    fn claim_with_handover_token_wins_immediately() {
         let now = Instant::now();
         let mut arbiter = Arbiter::default();
         arbiter.handle_attach(now, LinkNumber(1), &boot("a", 1), &attach(5, 0, None), false);
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_owner_returns_on_a_newer_link_or_boot_only() {
+    fn same_owner_wins_again_only_with_newer_link_or_boot() {
         let now = Instant::now();
         let mut arbiter = Arbiter::default();
         arbiter.handle_attach(now, LinkNumber(5), &boot("a", 2), &attach(1, 0, None), false);
@@ -216,7 +216,7 @@ mod tests {
         /// For any sequence of claims and losses, no fence is issued twice, and each is greater than the
         /// claimant's last known fence.
         #[test]
-        fn fences_grow(steps in prop::collection::vec((0u64..6, 0usize..3, 0u64..4, 0u64..50, 0u64..20, any::<bool>()), 1..60)) {
+        fn fences_strictly_increase(steps in prop::collection::vec((0u64..6, 0usize..3, 0u64..4, 0u64..50, 0u64..20, any::<bool>()), 1..60)) {
             let mut now = Instant::now();
             let (mut arbiter, mut last) = (Arbiter::default(), Fence(0));
             for (link, control, generation, roster, last_fence, lose) in steps {

@@ -20,7 +20,7 @@ pub const GIVING_PAUSE: Duration = Duration::from_secs(10);
 /// How long a worker may take to connect to the receiver before its handover stops counting against the
 /// concurrency limit. A worker that cannot reach the receiver would otherwise delay other handovers for the
 /// whole step timeout.
-const LINK_LATE: Duration = Duration::from_secs(5);
+const SLOW_LINK_AFTER: Duration = Duration::from_secs(5);
 
 /// The stage of a handover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -48,7 +48,7 @@ impl Handover {
     /// Starts a handover of the worker to the control node `to`.
     #[must_use]
     pub fn new(now: Instant, to: NodeId) -> Self {
-        Self { to, stage: Stage::Calling, until: now + GIVING_STEP_MAX, late_at: Some(now + LINK_LATE) }
+        Self { to, stage: Stage::Calling, until: now + GIVING_STEP_MAX, late_at: Some(now + SLOW_LINK_AFTER) }
     }
 
     /// Returns the control node that receives the worker.
@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_falls_quiet_for_the_receiver_and_offers_once() {
+    fn handover_quiesces_for_receiver_and_offers_once() {
         let now = Instant::now();
         let node = |name| NodeId::new(name).unwrap();
         let mut handover = Handover::new(now, node("b"));

@@ -11,14 +11,14 @@ mod directory;
 mod finder;
 mod handover;
 mod pacer;
-mod steward;
+mod policy;
 
 pub use arbiter::{Arbiter, Present, Verdict};
 pub use directory::{Directory, NoDirectory};
 pub use finder::{Dialled, Finder, FinderConfig, Target};
 pub use handover::{GIVING_PAUSE, GIVING_STEP_MAX, Handover, Stage};
 pub use pacer::{MOVES_IN_FLIGHT_MAX, MOVES_PER_SECOND, Pacer};
-pub use steward::{Holding, Step, Steward};
+pub use policy::{Holding, Step, Steward};
 
 use phalanx_base::{AddressList, NodeId, RosterVersion};
 

@@ -57,12 +57,12 @@ impl Pacer {
     /// Returns whether a move may start while `in_flight` others are in progress, and if so counts it as
     /// started.
     pub fn start(&mut self, now: Instant, in_flight: usize) -> bool {
-        let may = in_flight < self.in_flight_max && self.ready_at().is_none_or(|at| at <= now);
-        if may {
+        let is_allowed = in_flight < self.in_flight_max && self.ready_at().is_none_or(|at| at <= now);
+        if is_allowed {
             let spent = self.spent_until.map_or(now, |until| until.max(now));
             self.spent_until = Some(spent + self.interval);
         }
-        may
+        is_allowed
     }
 
     /// Returns when the next move may start. Returns `None` if there is no time to wait for, or if too many
@@ -87,7 +87,7 @@ mod tests {
     const SETTLE: Duration = Duration::from_secs(10);
 
     #[test]
-    fn it_waits_until_the_roster_has_settled_unless_the_node_leaves() {
+    fn moves_wait_for_settle_time_unless_node_is_leaving() {
         let now = Instant::now() + Duration::from_secs(3_600);
         let mut pacer = Pacer::new(SETTLE, 1);
         pacer.handle_change(now, false);
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn so_many_a_second_and_so_many_at_one_time() {
+    fn rate_and_concurrency_are_limited() {
         let mut now = Instant::now() + Duration::from_secs(3_600);
         let start = now;
         let mut pacer = Pacer::new(SETTLE, 2);

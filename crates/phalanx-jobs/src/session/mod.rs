@@ -57,7 +57,7 @@ pub enum Side {
 ///
 /// Reports normally answer heartbeats, so the control node decides which workers report together. A batch of
 /// a dozen datagrams costs it little more than three separate ones.
-const UNASKED: f64 = 1.1;
+const UNPROMPTED_REPORT_FACTOR: f64 = 1.1;
 
 /// The first wire version in which a control node treats link-level acknowledgements as signs of life.
 const ACKNOWLEDGED_SINCE: u16 = 7;
@@ -126,11 +126,11 @@ pub struct Session {
     stage: Stage,
     /// The highest fence that this session has held. A message under this or an older fence is merely late,
     /// not a violation.
-    held: Option<Fence>,
-    heard_at: Instant,
-    beat_at: Instant,
+    highest_fence: Option<Fence>,
+    last_seen_at: Instant,
+    next_heartbeat_at: Instant,
     /// How long this end waits before it sends a heartbeat or report unprompted.
-    beat_interval: Duration,
+    heartbeat_interval: Duration,
     silence_max: Duration,
     /// The wire version that both ends agreed on.
     wire: u16,
@@ -153,19 +153,19 @@ impl Session {
         link: impl Into<SessionLink>,
         config: &Config,
     ) -> Self {
-        let beat_interval = match side {
+        let heartbeat_interval = match side {
             Side::Control => config.beat_interval,
-            Side::Worker => config.beat_interval.mul_f64(UNASKED),
+            Side::Worker => config.beat_interval.mul_f64(UNPROMPTED_REPORT_FACTOR),
         };
         Self {
             side,
             peer,
             link: link.into(),
             stage: Stage::Opening,
-            held: None,
-            heard_at: now,
-            beat_at: now + beat_interval.mul_f64(phase(worker)),
-            beat_interval,
+            highest_fence: None,
+            last_seen_at: now,
+            next_heartbeat_at: now + heartbeat_interval.mul_f64(phase(worker)),
+            heartbeat_interval,
             silence_max: config.silence_max,
             wire: 1,
             acknowledged: None,
@@ -188,7 +188,7 @@ impl Session {
     pub fn handle_acknowledged(&mut self, now: Instant, count: u64) {
         let before = self.acknowledged.replace(count);
         if self.is_acknowledged() && self.fence().is_some() && before.is_some_and(|before| before < count) {
-            self.heard_at = now;
+            self.last_seen_at = now;
         }
     }
 
@@ -202,7 +202,7 @@ impl Session {
     /// Returns the session to its opening stage for a new claim, and restarts the peer's timeout.
     pub fn reopen(&mut self, now: Instant) {
         self.stage = Stage::Opening;
-        self.heard_at = now;
+        self.last_seen_at = now;
     }
 
     /// Returns the name and generation of the peer.
@@ -241,11 +241,11 @@ impl Session {
     /// Records that the session now holds `fence`.
     pub fn grant(&mut self, now: Instant, fence: Fence) {
         self.stage = Stage::Granted(fence);
-        self.held = self.held.max(Some(fence));
-        self.heard_at = now;
+        self.highest_fence = self.highest_fence.max(Some(fence));
+        self.last_seen_at = now;
         if self.side == Side::Worker {
             // The worker has just sent its full state, so no report is due yet.
-            self.beat_at = now + self.beat_interval;
+            self.next_heartbeat_at = now + self.heartbeat_interval;
         }
     }
 
@@ -291,33 +291,36 @@ impl Session {
             return match self.stage {
                 // Lanes are not ordered relative to each other, so a message under an older fence can arrive
                 // after the session has reopened.
-                Stage::Opening if message.fence() > self.held => Err(Violation::OutOfOrder(rule.kind)),
+                Stage::Opening if message.fence() > self.highest_fence => {
+                    Err(Violation::OutOfOrder(rule.kind))
+                }
                 Stage::Opening | Stage::Granted(_) | Stage::Retired(..) => Ok(Admitted::Stale(rule.kind)),
             };
         }
-        self.heard_at = now;
+        self.last_seen_at = now;
         if rule.kind == Kind::Beat {
-            self.answer(now);
+            self.schedule_report(now);
         }
         Ok(Admitted::Message(message))
     }
 
     /// Schedules a report in response to a heartbeat, unless one was just sent or the link's acknowledgement
     /// suffices.
-    fn answer(&mut self, now: Instant) {
+    fn schedule_report(&mut self, now: Instant) {
         if self.is_acknowledged() {
-            self.beat_at = now + self.beat_interval;
+            self.next_heartbeat_at = now + self.heartbeat_interval;
             return;
         }
-        let reported_before = self.beat_interval.saturating_sub(self.beat_at.saturating_duration_since(now));
-        if reported_before > self.beat_interval / 2 {
-            self.beat_at = now;
+        let since_last_report =
+            self.heartbeat_interval.saturating_sub(self.next_heartbeat_at.saturating_duration_since(now));
+        if since_last_report > self.heartbeat_interval / 2 {
+            self.next_heartbeat_at = now;
         }
     }
 
     /// Returns when the last sign of life arrived from the peer.
-    pub(crate) fn heard_at(&self) -> Instant {
-        self.heard_at
+    pub(crate) fn last_seen_at(&self) -> Instant {
+        self.last_seen_at
     }
 
     /// Returns when to call [`Session::handle_timeout`].
@@ -325,8 +328,8 @@ impl Session {
     pub fn poll_timeout(&self) -> Option<Instant> {
         match self.stage {
             Stage::Opening if self.link.is_shared => None,
-            Stage::Opening => Some(self.heard_at + self.silence_max),
-            Stage::Granted(_) => Some(self.beat_at.min(self.heard_at + self.silence_max)),
+            Stage::Opening => Some(self.last_seen_at + self.silence_max),
+            Stage::Granted(_) => Some(self.next_heartbeat_at.min(self.last_seen_at + self.silence_max)),
             Stage::Retired(_, until) => Some(until),
         }
     }
@@ -341,11 +344,11 @@ impl Session {
                 None
             }
             Stage::Retired(..) => Some(SessionTimeout::Ended),
-            _ if now >= self.heard_at + self.silence_max => Some(SessionTimeout::Lost),
-            Stage::Granted(_) if now >= self.beat_at => {
+            _ if now >= self.last_seen_at + self.silence_max => Some(SessionTimeout::Lost),
+            Stage::Granted(_) if now >= self.next_heartbeat_at => {
                 // A slightly late heartbeat keeps the phase. Missed heartbeats are skipped.
-                let next = self.beat_at + self.beat_interval;
-                self.beat_at = if next > now { next } else { now + self.beat_interval };
+                let next = self.next_heartbeat_at + self.heartbeat_interval;
+                self.next_heartbeat_at = if next > now { next } else { now + self.heartbeat_interval };
                 Some(SessionTimeout::Beat)
             }
             Stage::Opening | Stage::Granted(_) => None,

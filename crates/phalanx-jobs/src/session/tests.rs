@@ -12,26 +12,29 @@ fn session(side: Side, now: Instant) -> Session {
     Session::new(now, side, boot("peer"), &boot("w").node, (LinkNumber(1), false), &Config::default())
 }
 
-fn beat(fence: u64) -> Frame {
+fn heartbeat(fence: u64) -> Frame {
     Message::from(Beat { fence: Fence(fence), roster: RosterVersion(1), standbys: None }).to_frame()
 }
 
 #[test]
-fn only_the_present_fence_is_a_sign_of_life() {
+fn only_messages_with_current_fence_show_liveness() {
     let now = Instant::now();
     let mut session = session(Side::Worker, now);
-    assert!(matches!(session.admit(now, Lane::Control, &beat(1)), Err(Violation::OutOfOrder(Kind::Beat))));
+    assert!(matches!(
+        session.admit(now, Lane::Control, &heartbeat(1)),
+        Err(Violation::OutOfOrder(Kind::Beat))
+    ));
     session.grant(now, Fence(2));
     let later = now + Duration::from_secs(14);
-    assert_eq!(session.admit(later, Lane::Control, &beat(1)), Ok(Admitted::Stale(Kind::Beat)));
-    assert!(matches!(session.admit(later, Lane::Control, &beat(2)), Ok(Admitted::Message(_))));
-    let silent = later + Duration::from_secs(15);
-    assert_eq!(session.handle_timeout(silent - Duration::from_millis(1)), Some(SessionTimeout::Beat));
-    assert_eq!(session.handle_timeout(silent), Some(SessionTimeout::Lost));
+    assert_eq!(session.admit(later, Lane::Control, &heartbeat(1)), Ok(Admitted::Stale(Kind::Beat)));
+    assert!(matches!(session.admit(later, Lane::Control, &heartbeat(2)), Ok(Admitted::Message(_))));
+    let timeout_at = later + Duration::from_secs(15);
+    assert_eq!(session.handle_timeout(timeout_at - Duration::from_millis(1)), Some(SessionTimeout::Beat));
+    assert_eq!(session.handle_timeout(timeout_at), Some(SessionTimeout::Lost));
 }
 
 #[test]
-fn a_worker_reports_when_it_is_beaten_to_and_else_by_itself() {
+fn worker_reports_on_heartbeat_or_after_timeout() {
     let mut now = Instant::now();
     let interval = Config::default().beat_interval;
     let (mut control, mut worker) = (session(Side::Control, now), session(Side::Worker, now));
@@ -44,7 +47,7 @@ fn a_worker_reports_when_it_is_beaten_to_and_else_by_itself() {
         reports += usize::from(worker.handle_timeout(now) == Some(SessionTimeout::Beat));
         assert_eq!(control.handle_timeout(now), Some(SessionTimeout::Beat));
         for _ in 0..2 {
-            worker.admit(now, Lane::Control, &beat(1)).unwrap();
+            worker.admit(now, Lane::Control, &heartbeat(1)).unwrap();
             reports += usize::from(worker.handle_timeout(now) == Some(SessionTimeout::Beat));
         }
         control.admit(now, Lane::Control, &report.to_frame()).unwrap();
@@ -56,11 +59,11 @@ fn a_worker_reports_when_it_is_beaten_to_and_else_by_itself() {
         Some(SessionTimeout::Beat),
         "the worker should report without a heartbeat"
     );
-    assert_eq!(worker.poll_timeout(), Some(now + interval.mul_f64(UNASKED)));
+    assert_eq!(worker.poll_timeout(), Some(now + interval.mul_f64(UNPROMPTED_REPORT_FACTOR)));
 }
 
 #[test]
-fn beats_keep_their_phase_and_none_is_made_up_for() {
+fn heartbeats_keep_their_phase_and_missed_ones_are_skipped() {
     let now = Instant::now();
     let interval = Config::default().beat_interval;
     let mut control = session(Side::Control, now);
@@ -69,18 +72,18 @@ fn beats_keep_their_phase_and_none_is_made_up_for() {
     assert_eq!(control.handle_timeout(due + interval / 10), Some(SessionTimeout::Beat));
     assert_eq!(control.poll_timeout(), Some(due + interval), "a slightly late heartbeat keeps the phase");
     let late = due + interval.mul_f64(2.5);
-    control.heard_at = late;
+    control.last_seen_at = late;
     assert_eq!(control.handle_timeout(late), Some(SessionTimeout::Beat));
     assert_eq!(control.handle_timeout(late), None);
     assert_eq!(control.poll_timeout(), Some(late + interval));
 }
 
 #[test]
-fn the_table_denies_by_direction_lane_and_kind() {
+fn wrong_direction_lane_or_kind_is_rejected() {
     let now = Instant::now();
     let mut control = session(Side::Control, now);
     control.grant(now, Fence(1));
-    assert_eq!(control.admit(now, Lane::Control, &beat(1)), Err(Violation::NotPermitted(Kind::Beat)));
+    assert_eq!(control.admit(now, Lane::Control, &heartbeat(1)), Err(Violation::NotPermitted(Kind::Beat)));
     let report = Message::from(Report { fence: Fence(1), status: NodeStatus::Ready, tasks: 0, labels: None });
     let wrong_lane = control.admit(now, Lane::Event, &report.to_frame());
     assert_eq!(wrong_lane, Err(Violation::WrongLane(Kind::Report, Lane::Event)));
@@ -89,7 +92,7 @@ fn the_table_denies_by_direction_lane_and_kind() {
 }
 
 #[test]
-fn a_retired_session_ends_after_the_linger() {
+fn retired_session_ends_after_linger_time() {
     let now = Instant::now();
     let mut session = session(Side::Control, now);
     session.grant(now, Fence(1));
@@ -101,7 +104,7 @@ fn a_retired_session_ends_after_the_linger() {
 }
 
 #[test]
-fn a_link_that_answers_beats_is_a_sign_of_life() {
+fn link_acknowledgements_show_liveness() {
     let mut now = Instant::now();
     let (mut control, mut worker) = (session(Side::Control, now), session(Side::Worker, now));
     for session in [&mut control, &mut worker] {
@@ -113,19 +116,19 @@ fn a_link_that_answers_beats_is_a_sign_of_life() {
         now = control.poll_timeout().unwrap();
         assert_eq!(control.handle_timeout(now), Some(SessionTimeout::Beat));
         control.handle_acknowledged(now, count);
-        worker.admit(now, Lane::Control, &beat(1)).unwrap();
+        worker.admit(now, Lane::Control, &heartbeat(1)).unwrap();
         assert_eq!(worker.handle_timeout(now), None, "the link's acknowledgement replaces the report");
     }
-    let heard_at = now;
+    let last_seen_at = now;
     while control.handle_timeout(now) != Some(SessionTimeout::Lost) {
         control.handle_acknowledged(now, 99);
         now = control.poll_timeout().unwrap();
     }
-    assert_eq!(now, heard_at + Config::default().silence_max);
+    assert_eq!(now, last_seen_at + Config::default().silence_max);
 }
 
 #[test]
-fn a_link_that_carries_more_says_nothing_about_the_session_nor_does_one_of_an_earlier_version() {
+fn acknowledgements_are_ignored_on_shared_or_older_links() {
     let now = Instant::now();
     for (is_shared, wire) in [(true, ACKNOWLEDGED_SINCE), (false, ACKNOWLEDGED_SINCE - 1)] {
         let link = (LinkNumber(1), is_shared);

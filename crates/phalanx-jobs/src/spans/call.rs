@@ -12,19 +12,19 @@ use crate::wire::{TaskId, Verb};
 
 /// The trace that a call belongs to, and the span of its current attempt.
 #[derive(Debug, Default)]
-pub(crate) struct CallTrace(Option<Box<Parts>>);
+pub(crate) struct CallTrace(Option<Box<TraceState>>);
 
 #[derive(Debug)]
-struct Parts {
+struct TraceState {
     /// The trace that the caller specified explicitly.
-    given: Option<TraceParent>,
+    explicit: Option<TraceParent>,
     scope: Option<Scope>,
 }
 
 impl CallTrace {
     /// Sets the trace that the caller specified explicitly.
-    pub(crate) fn set(&mut self, given: TraceParent) {
-        self.0 = Some(Box::new(Parts { given: Some(given), scope: None }));
+    pub(crate) fn set(&mut self, trace: TraceParent) {
+        self.0 = Some(Box::new(TraceState { explicit: Some(trace), scope: None }));
     }
 
     /// Begins the span for the call's first attempt or a retry, if the call is traced.
@@ -35,8 +35,8 @@ impl CallTrace {
     }
 
     fn begin_span(&mut self, tracer: Option<&Arc<dyn Tracer>>, worker: &NodeId, verb: &Verb) {
-        let given = self.0.as_ref().and_then(|parts| parts.given);
-        let parent = given.or_else(|| tracer.and_then(|tracer| tracer.current())).or_else(current_trace);
+        let explicit = self.0.as_ref().and_then(|state| state.explicit);
+        let parent = explicit.or_else(|| tracer.and_then(|tracer| tracer.current())).or_else(current_trace);
         // Built-in classes and calls to an existing task do not start new traces.
         let class = class_of(verb);
         if parent.is_none() && class.is_none_or(|class| class.starts_with(BUILTIN_PREFIX)) {
@@ -49,18 +49,18 @@ impl CallTrace {
             ..SpanInfo::new(SpanKind::Call, verb_of(verb), worker)
         };
         let scope = Scope::begin(tracer, &info);
-        self.0 = Some(Box::new(Parts { given, scope }));
+        self.0 = Some(Box::new(TraceState { explicit, scope }));
     }
 
     /// Returns the trace context to send with the call.
     pub(crate) fn get(&self) -> Option<TraceParent> {
-        let parts = self.0.as_deref()?;
-        parts.scope.as_ref().map(Scope::trace).or(parts.given)
+        let state = self.0.as_deref()?;
+        state.scope.as_ref().map(Scope::trace).or(state.explicit)
     }
 
     /// Ends the call's span with `outcome`.
     pub(crate) fn end(&mut self, outcome: &Outcome) {
-        if let Some(scope) = self.0.as_mut().and_then(|parts| parts.scope.take()) {
+        if let Some(scope) = self.0.as_mut().and_then(|state| state.scope.take()) {
             scope.end_with(outcome);
         }
     }

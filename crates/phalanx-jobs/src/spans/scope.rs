@@ -71,7 +71,7 @@ impl Scope {
     }
 
     /// Polls a future to completion inside the span.
-    pub(crate) async fn run_all<F: Future>(&self, future: F) -> F::Output {
+    pub(crate) async fn instrument<F: Future>(&self, future: F) -> F::Output {
         let mut future = pin!(future);
         poll_fn(|cx| self.run(|| future.as_mut().poll(cx))).await
     }
@@ -87,7 +87,7 @@ impl Scope {
         let Some(span) = &self.span else { return };
         match outcome {
             Outcome::Done(_) => span.end(None),
-            Outcome::Failed(_) => span.end(Some(OWN_ERROR)),
+            Outcome::Failed(_) => span.end(Some(CLASS_ERROR)),
             Outcome::Aborted(reason) | Outcome::NotExecuted(reason) | Outcome::Unknown(reason) => {
                 span.end(Some(&reason.to_string()));
             }
@@ -99,7 +99,7 @@ impl Scope {
         let Some(span) = &self.span else { return };
         match end {
             TaskEnd::Done(_) => span.end(None),
-            TaskEnd::Failed(_) => span.end(Some(OWN_ERROR)),
+            TaskEnd::Failed(_) => span.end(Some(CLASS_ERROR)),
             TaskEnd::Stopped => span.end(Some("it was told to stop")),
             TaskEnd::Aborted(reason) => span.end(Some(&reason.to_string())),
             TaskEnd::Lost => span.end(Some("it was lost with its worker")),
@@ -109,7 +109,7 @@ impl Scope {
 }
 
 /// The span's failure message for a class's own error, which only the caller can decode.
-const OWN_ERROR: &str = "its handler returned an error";
+const CLASS_ERROR: &str = "its handler returned an error";
 
 impl fmt::Debug for Scope {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -126,7 +126,7 @@ pub(crate) struct EventScopes {
 
 impl EventScopes {
     /// Runs an event's handler inside a span of the event's trace, if it has one.
-    pub(crate) async fn run_all<F: Future>(
+    pub(crate) async fn instrument<F: Future>(
         scopes: Option<&Self>,
         (sequence, worker, task): (u64, &NodeId, &TaskId),
         handling: F,
@@ -142,7 +142,7 @@ impl EventScopes {
             Scope::begin(scopes.tracer.as_ref(), &info)
         });
         let Some(scope) = found else { return handling.await };
-        let handled = scope.run_all(handling).await;
+        let handled = scope.instrument(handling).await;
         scope.end(None);
         handled
     }
@@ -159,9 +159,9 @@ mod tests {
     }
 
     /// A faulty span whose `within` never calls its closure.
-    struct Idle;
+    struct FaultySpan;
 
-    impl Span for Idle {
+    impl Span for FaultySpan {
         fn trace(&self) -> TraceParent {
             trace(3)
         }
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn the_span_around_another_one_is_current_again_after_it() {
+    fn outer_span_is_restored_after_inner_span() {
         let scope = |span| Scope { trace: trace(span), span: None };
         let seen = scope(1).run(|| (scope(2).run(current_trace), current_trace()));
         assert_eq!((seen, current_trace()), ((Some(trace(2)), Some(trace(1))), None));
@@ -179,8 +179,8 @@ mod tests {
     }
 
     #[test]
-    fn work_is_done_once_whatever_the_tracer_does() {
-        let scope = Scope { trace: trace(3), span: Some(Box::new(Idle)) };
+    fn work_runs_once_even_if_tracer_skips_it() {
+        let scope = Scope { trace: trace(3), span: Some(Box::new(FaultySpan)) };
         let mut runs = 0;
         assert_eq!(scope.run(|| std::mem::replace(&mut runs, 1)), 0);
         assert_eq!(runs, 1);

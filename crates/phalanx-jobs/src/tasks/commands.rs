@@ -74,11 +74,11 @@ impl TaskTable {
             return Watch::Waiting;
         }
         let Some(ended) = self.ended.get_mut(task) else { return Watch::Refused(Reason::NoSuchTask) };
-        let told = ended.end.clone();
+        let end = ended.end.clone();
         if planted!("changing-end") {
             ended.end = TaskEnd::Stopped;
         }
-        Watch::Ended(told)
+        Watch::Ended(end)
     }
 
     /// Removes `call` from the callers that wait for a task's end.

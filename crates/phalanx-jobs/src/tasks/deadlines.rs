@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::TaskTable;
-use super::running::Running;
+use super::running::RunningTask;
 use crate::wire::{OnDisconnect, TaskId};
 
 impl TaskTable {
@@ -62,7 +62,7 @@ impl TaskTable {
     }
 
     /// Returns the tasks for which the deadline selected by `time` has passed, ordered by ID.
-    fn due_by(&self, now: Instant, time: impl Fn(&Running) -> Option<Instant>) -> Vec<TaskId> {
+    fn due_by(&self, now: Instant, time: impl Fn(&RunningTask) -> Option<Instant>) -> Vec<TaskId> {
         let due = self.due.iter().take_while(|(at, _)| *at <= now).map(|(_, task)| task);
         let is_due = |task: &&TaskId| self.running.get(*task).and_then(&time).is_some_and(|at| at <= now);
         let mut tasks: Vec<TaskId> = due.filter(is_due).cloned().collect();
@@ -72,25 +72,25 @@ impl TaskTable {
 
     /// Applies `change` to a running task, and updates the deadline index and the count of outliving tasks to
     /// match.
-    pub(super) fn change(&mut self, task: &TaskId, change: impl FnOnce(&mut Running)) {
+    pub(super) fn change(&mut self, task: &TaskId, change: impl FnOnce(&mut RunningTask)) {
         let Some(running) = self.running.get_mut(task) else { return };
         let before = (running.due_at(), running.outlives());
         change(running);
         let after = (running.due_at(), running.outlives());
         if before != after {
-            self.uncount(task, before.0, before.1);
+            self.remove_from_indexes(task, before.0, before.1);
             self.due.extend(after.0.map(|at| (at, task.clone())));
             self.outliving += usize::from(after.1);
         }
     }
 
-    fn change_all(&mut self, mut change: impl FnMut(&mut Running)) {
+    fn change_all(&mut self, mut change: impl FnMut(&mut RunningTask)) {
         for task in self.running_ids() {
             self.change(&task, &mut change);
         }
     }
 
-    pub(super) fn uncount(&mut self, task: &TaskId, due_at: Option<Instant>, outlived: bool) {
+    pub(super) fn remove_from_indexes(&mut self, task: &TaskId, due_at: Option<Instant>, outlived: bool) {
         if let Some(at) = due_at {
             self.due.remove(&(at, task.clone()));
         }

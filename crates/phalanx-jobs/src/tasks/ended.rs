@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use super::About;
-use crate::ending::TaskEnding;
+use super::TaskMetadata;
+use crate::exit_status::TaskEnding;
 use crate::lifecycle::EndSummary;
 use crate::outcome::TaskEnd;
 use crate::wire::TaskId;
@@ -20,17 +20,17 @@ pub const END_HEARD_MAX: Duration = Duration::from_secs(5);
 
 /// The record of a finished task.
 #[derive(Debug)]
-pub(super) struct Ended {
-    pub(super) about: About,
+pub(super) struct FinishedTask {
+    pub(super) metadata: TaskMetadata,
     pub(super) end: TaskEnd,
     /// Whether the task had been asked to stop.
     pub(super) was_stopped: bool,
     /// Whether the task's end was sent to a caller that requested its details.
-    pub(super) is_heard: bool,
+    pub(super) is_reported: bool,
     pub(super) at: Instant,
 }
 
-impl Ended {
+impl FinishedTask {
     /// Returns the task's outcome without its output. A task that was asked to stop counts as stopped.
     pub(super) fn summary(&self) -> EndSummary {
         match EndSummary::from(&self.end) {
@@ -42,40 +42,40 @@ impl Ended {
     }
 
     /// Returns the task's exit status for operators.
-    pub(super) fn ending(&self) -> TaskEnding {
-        TaskEnding::new(&self.summary(), self.about.exit, self.about.why.as_deref())
+    pub(super) fn exit_status(&self) -> TaskEnding {
+        TaskEnding::new(&self.summary(), self.metadata.exit, self.metadata.end_reason.as_deref())
     }
 
     /// Returns whether the task belongs to a job whose supervisor may still request its outcome.
-    pub(super) fn is_asked_for(&self, now: Instant) -> bool {
-        self.about.instance.is_some() && !self.is_heard && now < self.at + END_HEARD_MAX
+    pub(super) fn awaits_supervisor(&self, now: Instant) -> bool {
+        self.metadata.instance.is_some() && !self.is_reported && now < self.at + END_HEARD_MAX
     }
 }
 
 /// The most recently finished tasks. Each task is added once.
 #[derive(Debug, Default)]
 pub(super) struct EndedTasks {
-    tasks: BTreeMap<TaskId, Ended>,
+    tasks: BTreeMap<TaskId, FinishedTask>,
     order: VecDeque<TaskId>,
     output_bytes: usize,
 }
 
 impl EndedTasks {
-    pub(super) fn get(&self, task: &TaskId) -> Option<&Ended> {
+    pub(super) fn get(&self, task: &TaskId) -> Option<&FinishedTask> {
         self.tasks.get(task)
     }
 
-    pub(super) fn get_mut(&mut self, task: &TaskId) -> Option<&mut Ended> {
+    pub(super) fn get_mut(&mut self, task: &TaskId) -> Option<&mut FinishedTask> {
         self.tasks.get_mut(task)
     }
 
     /// Returns the finished tasks ordered by ID.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&TaskId, &Ended)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&TaskId, &FinishedTask)> {
         self.tasks.iter()
     }
 
     /// Adds a finished task, and returns the oldest tasks that were evicted to make space for it.
-    pub(super) fn push(&mut self, task: TaskId, ended: Ended) -> Vec<TaskId> {
+    pub(super) fn push(&mut self, task: TaskId, ended: FinishedTask) -> Vec<TaskId> {
         self.output_bytes += output_bytes(&ended.end);
         self.order.push_back(task.clone());
         self.tasks.insert(task, ended);

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use super::TaskTable;
-use super::running::About;
+use super::running::TaskMetadata;
 use crate::counts::WorkerCounts;
 use crate::operations::{EndedTask, TaskDetails, TaskInfo};
 use crate::wire::{ClassId, TaskId};
@@ -13,19 +13,19 @@ impl TaskTable {
     pub fn infos(&self) -> impl Iterator<Item = TaskInfo> + '_ {
         self.running.iter().map(|(task, running)| TaskInfo {
             task: task.clone(),
-            class: running.about.class.clone(),
-            instance: running.about.instance.clone(),
+            class: running.metadata.class.clone(),
+            instance: running.metadata.instance.clone(),
             state: running.state(),
         })
     }
 
     /// Creates zeroed duration metrics for `class`, so that its first finished task shows up as an increase.
-    pub(crate) fn expect(&mut self, class: &str) {
-        self.durations.place(class);
+    pub(crate) fn register_class(&mut self, class: &str) {
+        self.durations.index_of(class);
     }
 
     /// Adds the number of unfinished tasks by state, and the run times of finished tasks, to `counts`.
-    pub(crate) fn tell_counts(&self, counts: &mut WorkerCounts) {
+    pub(crate) fn report_counts(&self, counts: &mut WorkerCounts) {
         for running in self.running.values() {
             *counts.tasks.entry(running.state()).or_default() += 1;
         }
@@ -40,9 +40,9 @@ impl TaskTable {
     pub fn ended(&self, now: Instant) -> impl Iterator<Item = EndedTask> + '_ {
         self.ended.iter().map(move |(task, ended)| EndedTask {
             task: task.clone(),
-            class: ended.about.class.clone(),
-            instance: ended.about.instance.clone(),
-            ran_ms: milliseconds(ended.at, ended.about.since),
+            class: ended.metadata.class.clone(),
+            instance: ended.metadata.instance.clone(),
+            ran_ms: milliseconds(ended.at, ended.metadata.since),
             ended_ms_ago: milliseconds(now, ended.at),
             end: ended.summary(),
         })
@@ -51,21 +51,21 @@ impl TaskTable {
     /// Returns the details of a running or retained finished task.
     #[must_use]
     pub fn details(&self, now: Instant, task: &TaskId) -> Option<TaskDetails> {
-        let (about, state, until, ended) = match self.running.get(task) {
-            Some(running) => (&running.about, running.state(), now, None),
+        let (metadata, state, until, ended) = match self.running.get(task) {
+            Some(running) => (&running.metadata, running.state(), now, None),
             None => {
                 let ended = self.ended.get(task)?;
                 let end = ended.summary();
-                (&ended.about, end.state(), ended.at, Some((milliseconds(now, ended.at), end)))
+                (&ended.metadata, end.state(), ended.at, Some((milliseconds(now, ended.at), end)))
             }
         };
         let (ended_ms_ago, end) = ended.unzip();
         Some(TaskDetails {
             task: task.clone(),
-            class: about.class.clone(),
-            instance: about.instance.clone(),
+            class: metadata.class.clone(),
+            instance: metadata.instance.clone(),
             state,
-            running_ms: milliseconds(until, about.since),
+            running_ms: milliseconds(until, metadata.since),
             ended_ms_ago,
             end,
             log: self.logs.lines(task),
@@ -75,12 +75,12 @@ impl TaskTable {
     /// Returns the class of a running or retained finished task.
     #[must_use]
     pub fn class(&self, task: &TaskId) -> Option<&ClassId> {
-        Some(&self.about(task)?.class)
+        Some(&self.metadata(task)?.class)
     }
 
-    pub(super) fn about(&self, task: &TaskId) -> Option<&About> {
-        let running = self.running.get(task).map(|running| &running.about);
-        running.or_else(|| Some(&self.ended.get(task)?.about))
+    pub(super) fn metadata(&self, task: &TaskId) -> Option<&TaskMetadata> {
+        let running = self.running.get(task).map(|running| &running.metadata);
+        running.or_else(|| Some(&self.ended.get(task)?.metadata))
     }
 }
 

@@ -21,8 +21,8 @@ use phalanx_base::planted;
 
 pub use self::commands::{COMMANDS_MAX, Watch};
 pub use self::ended::{END_HEARD_MAX, ENDED_OUTPUT_BYTES_MAX, ENDED_TASKS_MAX};
-use self::ended::{Ended, EndedTasks};
-use self::running::{About, Running};
+use self::ended::{EndedTasks, FinishedTask};
+use self::running::{RunningTask, TaskMetadata};
 use crate::counts::{ByClass, TaskDurations};
 use crate::outcome::{Reason, TaskEnd};
 use crate::task_logs::TaskLogs;
@@ -54,7 +54,7 @@ pub struct Waiting {
 /// lines.
 #[derive(Debug, Default)]
 pub struct TaskTable {
-    running: BTreeMap<TaskId, Running>,
+    running: BTreeMap<TaskId, RunningTask>,
     /// The next deadline of each running task that has one, in order. Each task appears at most once.
     due: BTreeSet<(Instant, TaskId)>,
     /// The number of running tasks that outlive the worker's process.
@@ -82,7 +82,7 @@ impl TaskTable {
     /// Returns the number of running tasks of `class`.
     #[must_use]
     pub(crate) fn running_of(&self, class: &str) -> usize {
-        self.running.values().filter(|running| running.about.class.name == class).count()
+        self.running.values().filter(|running| running.metadata.class.name == class).count()
     }
 
     /// Returns the IDs of the running tasks in ascending order.
@@ -100,8 +100,15 @@ impl TaskTable {
     /// Adds a task. Its ID is always new, because it is the ID of a call that has not run before.
     pub fn start(&mut self, now: Instant, task: TaskId, start: TaskStart) {
         let TaskStart { class, instance, on_disconnect, waits } = start;
-        let running = Running {
-            about: About { class, instance, since: now, program: Vec::new(), exit: None, why: None },
+        let running = RunningTask {
+            metadata: TaskMetadata {
+                class,
+                instance,
+                since: now,
+                program: Vec::new(),
+                exit: None,
+                end_reason: None,
+            },
             on_disconnect,
             waits,
             outlives: false,
@@ -122,7 +129,7 @@ impl TaskTable {
     pub fn begin(&mut self, now: Instant, task: &TaskId) {
         if let Some(running) = self.running.get_mut(task) {
             running.waits = false;
-            running.about.since = now;
+            running.metadata.since = now;
         }
     }
 
@@ -136,11 +143,11 @@ impl TaskTable {
         self.alive(task).map(|_| ())
     }
 
-    fn alive(&self, task: &TaskId) -> Result<&Running, Reason> {
-        self.running.get(task).ok_or_else(|| self.why_not_alive(task))
+    fn alive(&self, task: &TaskId) -> Result<&RunningTask, Reason> {
+        self.running.get(task).ok_or_else(|| self.not_alive_reason(task))
     }
 
-    fn why_not_alive(&self, task: &TaskId) -> Reason {
+    fn not_alive_reason(&self, task: &TaskId) -> Reason {
         if self.ended.get(task).is_some() { Reason::TaskEnded } else { Reason::NoSuchTask }
     }
 
@@ -153,7 +160,7 @@ impl TaskTable {
     /// a task that was itself asked to stop.
     #[must_use]
     pub fn outlives(&self, task: &TaskId) -> bool {
-        self.running.get(task).is_some_and(Running::outlives)
+        self.running.get(task).is_some_and(RunningTask::outlives)
     }
 
     /// Returns the number of running tasks that will be left running when the worker stops.
@@ -206,16 +213,17 @@ impl TaskTable {
     pub fn end(&mut self, now: Instant, task: &TaskId, end: TaskEnd) -> Option<Waiting> {
         let (task, running) = self.running.remove_entry(task)?;
         self.changes += 1;
-        self.uncount(&task, running.due_at(), running.outlives());
+        self.remove_from_indexes(&task, running.due_at(), running.outlives());
         let was_stopped = running.is_stopping && !planted!("stopped-succeeds");
         if let (true, TaskEnd::Aborted(reason)) = (was_stopped, &end) {
             // The summary will only say that the task was stopped, so keep the reason in its log.
             self.logs.push(&task, &reason.to_string());
         }
         self.logs.end(&task);
-        let ended = Ended { about: running.about, end, was_stopped, is_heard: false, at: now };
-        let ran = now.saturating_duration_since(ended.about.since);
-        self.durations.of(&ended.about.class.name).note(ended.summary().state(), ran);
+        let ended =
+            FinishedTask { metadata: running.metadata, end, was_stopped, is_reported: false, at: now };
+        let ran = now.saturating_duration_since(ended.metadata.since);
+        self.durations.entry(&ended.metadata.class.name).record(ended.summary().state(), ran);
         for forgotten in self.ended.push(task, ended) {
             self.logs.forget(&forgotten);
         }
@@ -225,7 +233,7 @@ impl TaskTable {
     /// Records that a finished task's details are being sent to a caller that requested them.
     pub fn note_heard(&mut self, task: &TaskId) {
         if let Some(ended) = self.ended.get_mut(task) {
-            ended.is_heard = true;
+            ended.is_reported = true;
         }
     }
 
@@ -233,7 +241,7 @@ impl TaskTable {
     /// [`END_HEARD_MAX`].
     #[must_use]
     pub fn are_ends_heard(&self, now: Instant) -> bool {
-        self.ended.iter().all(|(_, ended)| !ended.is_asked_for(now))
+        self.ended.iter().all(|(_, ended)| !ended.awaits_supervisor(now))
     }
 }
 

@@ -1,31 +1,31 @@
 //! Information that handlers report about their tasks for operators: the program, its exit, the reason for
 //! ending, and health.
 
-use super::{Ended, TaskTable};
-use crate::ending::TaskEnding;
+use super::{FinishedTask, TaskTable};
+use crate::exit_status::TaskEnding;
 use crate::program_exit::ProgramExit;
-use crate::task_questions::TaskNote;
+use crate::task_queries::TaskNote;
 use crate::wire::TaskId;
 
 impl TaskTable {
     /// Records the exit of a task's program. Ignored if the task has already ended.
     pub fn program_ended(&mut self, task: &TaskId, exit: ProgramExit) {
         if let Some(running) = self.running.get_mut(task) {
-            running.about.exit = Some(exit);
+            running.metadata.exit = Some(exit);
         }
     }
 
     /// Records the program and arguments that a task runs.
     pub fn runs(&mut self, task: &TaskId, program: Vec<String>) {
         if let Some(running) = self.running.get_mut(task) {
-            running.about.program = program;
+            running.metadata.program = program;
         }
     }
 
     /// Records the handler's explanation of why a task is about to end.
     pub fn explain(&mut self, task: &TaskId, why: String) {
         if let Some(running) = self.running.get_mut(task) {
-            running.about.why = Some(why).filter(|why| !why.is_empty());
+            running.metadata.end_reason = Some(why).filter(|why| !why.is_empty());
         }
     }
 
@@ -45,14 +45,14 @@ impl TaskTable {
     /// Returns the program and exit status of a running or retained finished task.
     #[must_use]
     pub fn note(&self, task: &TaskId) -> Option<TaskNote> {
-        let program = self.about(task)?.program.clone();
+        let program = self.metadata(task)?.program.clone();
         Some(TaskNote { task: task.clone(), program, ending: self.ending(task) })
     }
 
     /// Returns the exit status of a retained finished task.
     #[must_use]
     pub fn ending(&self, task: &TaskId) -> Option<TaskEnding> {
-        self.ended.get(task).map(Ended::ending)
+        self.ended.get(task).map(FinishedTask::exit_status)
     }
 
     /// Returns the IDs of the retained finished tasks in ascending order.
@@ -63,6 +63,6 @@ impl TaskTable {
     /// Returns the program exit recorded for a running or retained finished task.
     #[must_use]
     pub fn exit(&self, task: &TaskId) -> Option<ProgramExit> {
-        self.about(task)?.exit
+        self.metadata(task)?.exit
     }
 }

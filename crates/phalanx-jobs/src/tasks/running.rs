@@ -9,7 +9,7 @@ use crate::wire::{CallId, ClassId, CommandStream, Instance, OnDisconnect};
 
 /// The information about a task that is kept both while it runs and after it ends.
 #[derive(Debug)]
-pub(super) struct About {
+pub(super) struct TaskMetadata {
     pub(super) class: ClassId,
     pub(super) instance: Option<Instance>,
     /// When the task started running, or was accepted if it is still waiting.
@@ -19,13 +19,13 @@ pub(super) struct About {
     /// The exit code or signal of the task's program.
     pub(super) exit: Option<ProgramExit>,
     /// The handler's explanation of why the task ended.
-    pub(super) why: Option<String>,
+    pub(super) end_reason: Option<String>,
 }
 
 /// The record of an unfinished task.
 #[derive(Debug)]
-pub(super) struct Running {
-    pub(super) about: About,
+pub(super) struct RunningTask {
+    pub(super) metadata: TaskMetadata,
     pub(super) on_disconnect: OnDisconnect,
     /// Whether the task is still waiting for an earlier attempt to end.
     pub(super) waits: bool,
@@ -46,7 +46,7 @@ pub(super) struct Running {
     pub(super) watchers: Vec<CallId>,
 }
 
-impl Running {
+impl RunningTask {
     pub(super) fn outlives(&self) -> bool {
         self.outlives && !self.is_stopping
     }

@@ -31,7 +31,7 @@ fn end(table: &mut TaskTable, task: &TaskId, end: TaskEnd) -> Option<Waiting> {
 }
 
 #[test]
-fn commands_come_in_order_or_not_at_all() {
+fn out_of_order_commands_are_rejected() {
     let (task, stream) = (TaskId(call(1)), CommandStream(call(2)));
     let mut table = TaskTable::default();
     assert_eq!(table.command(&task, &stream, 0, &call(3)), Err(Reason::NoSuchTask));
@@ -47,7 +47,7 @@ fn commands_come_in_order_or_not_at_all() {
 }
 
 #[test]
-fn an_end_never_changes() {
+fn task_outcome_never_changes() {
     let task = TaskId(call(1));
     let mut table = TaskTable::default();
     start(&mut table, &task, OnDisconnect::Keep);
@@ -60,7 +60,7 @@ fn an_end_never_changes() {
 }
 
 #[test]
-fn tasks_stop_when_their_time_has_passed() {
+fn stopping_task_is_overdue_at_its_deadline() {
     let now = Instant::now();
     let task = TaskId(call(1));
     let mut table = TaskTable::default();
@@ -73,7 +73,7 @@ fn tasks_stop_when_their_time_has_passed() {
 }
 
 #[test]
-fn a_task_without_an_owner_is_told_to_stop_once_unless_one_returns() {
+fn task_is_abandoned_once_unless_owner_returns() {
     let now = Instant::now();
     let task = TaskId(call(1));
     let mut table = TaskTable::default();
@@ -103,7 +103,7 @@ fn a_task_with_a_full_queue_refuses_commands() {
 }
 
 #[test]
-fn a_task_that_waits_is_starting_and_hears_nothing() {
+fn waiting_task_is_starting_and_rejects_commands() {
     let now = Instant::now();
     let (task, stream) = (TaskId(call(1)), CommandStream(call(2)));
     let instance = crate::wire::Instance::new("web", "0", 2).unwrap();
@@ -127,46 +127,49 @@ fn a_task_that_waits_is_starting_and_hears_nothing() {
 }
 
 #[test]
-fn an_ended_task_is_kept_with_its_last_words() {
+fn finished_task_is_retained_with_its_log() {
     let now = Instant::now();
     let task = TaskId(call(1));
     let mut table = TaskTable::default();
     start(&mut table, &task, OnDisconnect::Keep);
     table.log(&task, "about to fall");
-    let fell = Reason::Panicked("over".to_owned());
+    let panicked = Reason::Panicked("over".to_owned());
     let ended_at = now + Duration::from_secs(60);
-    table.end(ended_at, &task, TaskEnd::Aborted(fell.clone()));
+    table.end(ended_at, &task, TaskEnd::Aborted(panicked.clone()));
     table.log(&task, "from beyond");
     let details = table.details(ended_at + Duration::from_secs(5), &task).unwrap();
-    assert_eq!((details.state, details.end), (TaskState::Failed, Some(EndSummary::Aborted(fell.clone()))));
+    assert_eq!(
+        (details.state, details.end),
+        (TaskState::Failed, Some(EndSummary::Aborted(panicked.clone())))
+    );
     assert_eq!((details.ended_ms_ago, details.log), (Some(5_000), vec!["about to fall".to_owned()]));
     assert!((59_000..=60_000).contains(&details.running_ms), "{}", details.running_ms);
     let ended: Vec<EndedTask> = table.ended(ended_at).collect();
-    assert_eq!((ended.len(), &ended[0].end), (1, &EndSummary::Aborted(fell)));
+    assert_eq!((ended.len(), &ended[0].end), (1, &EndSummary::Aborted(panicked)));
     assert_eq!(table.infos().count(), 0);
     assert_eq!(table.details(now, &TaskId(call(9))), None);
 }
 
 /// Whatever a task returns after being asked to stop, its supervisor must not treat it as completed.
 #[test]
-fn who_was_told_to_stop_is_killed_and_its_output_is_kept() {
+fn stopped_task_counts_as_killed_and_keeps_its_output() {
     let now = Instant::now();
     let done = TaskEnd::Done(Bytes::from_static(b"output"));
     let failed = TaskEnd::Failed(Bytes::from_static(b"error"));
-    let fell = TaskEnd::Aborted(Reason::Panicked("over".to_owned()));
+    let panicked = TaskEnd::Aborted(Reason::Panicked("over".to_owned()));
     let by_worker: fn(&mut TaskTable, &TaskId) = |table, task| table.stop(task, Instant::now());
     let by_command: fn(&mut TaskTable, &TaskId) = |table, task| table.note_stopping(task);
-    let by_nobody: fn(&mut TaskTable, &TaskId) = |_, _| {};
+    let not_stopped: fn(&mut TaskTable, &TaskId) = |_, _| {};
     let killed = (TaskState::Killed, EndSummary::Stopped);
-    for (number, (tell, end, (state, summary), line)) in [
+    for (number, (request_stop, end, (state, summary), line)) in [
         (by_worker, &done, killed.clone(), None),
         (by_command, &done, killed.clone(), None),
         (by_worker, &failed, killed.clone(), None),
-        (by_command, &fell, killed.clone(), Some("the handler panicked: over")),
+        (by_command, &panicked, killed.clone(), Some("the handler panicked: over")),
         (by_worker, &TaskEnd::Stopped, killed, None),
         (by_worker, &TaskEnd::Killed, (TaskState::Killed, EndSummary::Killed), None),
-        (by_nobody, &done, (TaskState::Succeeded, EndSummary::Done), None),
-        (by_nobody, &failed, (TaskState::Failed, EndSummary::Failed), None),
+        (not_stopped, &done, (TaskState::Succeeded, EndSummary::Done), None),
+        (not_stopped, &failed, (TaskState::Failed, EndSummary::Failed), None),
     ]
     .into_iter()
     .enumerate()
@@ -175,10 +178,10 @@ fn who_was_told_to_stop_is_killed_and_its_output_is_kept() {
         let mut table = TaskTable::default();
         start(&mut table, &task, OnDisconnect::Keep);
         table.set_outlives(&task, true);
-        tell(&mut table, &task);
-        let is_told = state == TaskState::Killed;
-        let expected = if is_told { TaskState::Stopping } else { TaskState::Running };
-        assert_eq!((table.infos().next().unwrap().state, table.outlives(&task)), (expected, !is_told));
+        request_stop(&mut table, &task);
+        let is_stopped = state == TaskState::Killed;
+        let expected = if is_stopped { TaskState::Stopping } else { TaskState::Running };
+        assert_eq!((table.infos().next().unwrap().state, table.outlives(&task)), (expected, !is_stopped));
         table.end(now, &task, end.clone());
         // A stop request has no effect on a finished task.
         table.stop(&task, now);
@@ -192,7 +195,7 @@ fn who_was_told_to_stop_is_killed_and_its_output_is_kept() {
 }
 
 #[test]
-fn the_end_of_an_instance_is_waited_for_until_somebody_has_asked_for_it() {
+fn instance_end_is_awaited_until_it_is_reported() {
     let now = Instant::now();
     let mut table = TaskTable::default();
     let tasks = [1, 2].map(|number| TaskId(call(number)));
@@ -210,7 +213,7 @@ fn the_end_of_an_instance_is_waited_for_until_somebody_has_asked_for_it() {
 }
 
 #[test]
-fn as_many_ends_are_kept_as_the_cap_says_and_their_lines_go_with_them() {
+fn oldest_finished_tasks_are_evicted_with_their_logs() {
     let mut table = TaskTable::default();
     let count = ENDED_TASKS_MAX as u64 + 3;
     for number in 0..count {
@@ -262,7 +265,7 @@ fn step() -> impl Strategy<Value = Step> {
 proptest! {
     /// The deadline index and the counters agree with a full scan of all tasks.
     #[test]
-    fn what_is_due_is_what_a_walk_would_find(steps in vec((0..6_u64, 0..5_u64, step()), 1..60)) {
+    fn indexes_match_full_scan(steps in vec((0..6_u64, 0..5_u64, step()), 1..60)) {
         let mut now = Instant::now();
         let mut table = TaskTable::default();
         for (number, passed, step) in steps {
@@ -284,7 +287,7 @@ proptest! {
                 Step::Abandon => drop(table.abandoned(now)),
             }
             let running = table.running.values();
-            prop_assert_eq!(table.poll_timeout(), running.clone().filter_map(Running::due_at).min());
+            prop_assert_eq!(table.poll_timeout(), running.clone().filter_map(RunningTask::due_at).min());
             prop_assert_eq!(table.outliving(), running.filter(|running| running.outlives()).count());
             let overdue = table.running.iter().filter(|(_, running)| running.stop_at.is_some_and(|at| at <= now));
             prop_assert_eq!(table.overdue(now), overdue.map(|(task, _)| task.clone()).collect::<Vec<_>>());

@@ -109,14 +109,14 @@ pub struct OutcomeOf {
 
 impl OutcomeOf {
     /// Encodes an [`OutcomeOf`] frame from borrowed fields, without cloning them.
-    pub(crate) fn frame_of(id: &CallId, outcome: &Outcome) -> Frame {
+    pub(crate) fn encode_borrowed(id: &CallId, outcome: &Outcome) -> Frame {
         /// A borrowed form of [`OutcomeOf`] with the same encoding.
         #[derive(Serialize)]
-        struct Lent<'a> {
+        struct Borrowed<'a> {
             id: &'a CallId,
             outcome: &'a Outcome,
         }
-        encode(Kind::Outcome, &Lent { id, outcome })
+        encode(Kind::Outcome, &Borrowed { id, outcome })
     }
 }
 

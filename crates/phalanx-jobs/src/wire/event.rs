@@ -5,8 +5,8 @@ use phalanx_base::Fence;
 use serde::{Deserialize, Serialize};
 
 use super::TaskId;
-use crate::ending::TaskEnding;
-use crate::outcome::{Reason, TaskEnd, shortened};
+use crate::exit_status::TaskEnding;
+use crate::outcome::{Reason, TaskEnd, truncate_reason};
 
 /// One entry of a task's event log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,9 +47,9 @@ impl EventBody {
 
     /// Truncates a panic message to the usual limit, because a misbehaving worker could send one as large as
     /// a frame.
-    pub(crate) fn shorten(&mut self) {
+    pub(crate) fn truncate_message(&mut self) {
         if let Self::Ended(TaskEnd::Aborted(Reason::Panicked(text))) = self {
-            *text = shortened(text);
+            *text = truncate_reason(text);
         }
     }
 

@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_digest_knows_every_number_and_nothing_that_is_not_acknowledged() {
+    fn digest_covers_all_positions_and_skips_unacknowledged_logs() {
         let (one, two) = (task(1), task(2));
         let digest = CursorsDigest::of(1, [(&one, 5), (&two, 7)]);
         assert_eq!(digest, CursorsDigest::of(1, [(&one, 5), (&two, 7), (&task(3), 0)]));
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_survives_its_encoding_and_nonsense_is_none() {
+    fn token_round_trips_and_invalid_bytes_are_rejected() {
         let token = HandoverToken {
             worker: NodeId::new("w").unwrap(),
             generation: Generation::from_u64(3),

@@ -10,7 +10,7 @@ use std::str::FromStr;
 use phalanx_base::{Boot, Generation, NodeId};
 use serde::{Deserialize, Serialize};
 
-use crate::outcome::shortened;
+use crate::outcome::truncate_reason;
 
 /// A call's identifier: the boot of the node where it entered the cluster, and a sequence number from that
 /// boot.
@@ -75,7 +75,7 @@ impl FromStr for CallId {
         };
         parsed()
             .filter(|id: &Self| id.to_string() == text)
-            .ok_or_else(|| CallIdError { text: shortened(text) })
+            .ok_or_else(|| CallIdError { text: truncate_reason(text) })
     }
 }
 
@@ -118,14 +118,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_shown_can_be_given_back(node in "[a-zA-Z0-9._-]{1,64}", generation: u64, sequence: u64) {
+        fn task_id_round_trips_through_display(node in "[a-zA-Z0-9._-]{1,64}", generation: u64, sequence: u64) {
             let node = NodeId::new(&node).unwrap();
             let task = TaskId(CallId { caller: Boot { node, generation: Generation::from_u64(generation) }, sequence });
             prop_assert_eq!(task.to_string().parse(), Ok(task));
         }
 
         #[test]
-        fn nothing_else_is_taken(text in "[a-f0-9@#+. ]{0,20}") {
+        fn only_canonical_task_ids_parse(text in "[a-f0-9@#+. ]{0,20}") {
             if let Ok(task) = text.parse::<TaskId>() {
                 prop_assert_eq!(task.to_string(), text);
             }

@@ -41,17 +41,17 @@ pub enum InstanceError {
 
 /// The deserialized fields of an [`Instance`] before validation.
 #[derive(Deserialize)]
-struct Parts {
+struct UncheckedInstance {
     job: String,
     name: String,
     attempt: u64,
 }
 
-impl TryFrom<Parts> for Instance {
+impl TryFrom<UncheckedInstance> for Instance {
     type Error = InstanceError;
 
-    fn try_from(parts: Parts) -> Result<Self, InstanceError> {
-        Self::new(parts.job, parts.name, parts.attempt)
+    fn try_from(unchecked: UncheckedInstance) -> Result<Self, InstanceError> {
+        Self::new(unchecked.job, unchecked.name, unchecked.attempt)
     }
 }
 
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn what_travels_is_checked_too() {
+    fn names_are_validated_on_deserialization() {
         let decode = |job: &str, name: &str| {
             postcard::from_bytes::<Instance>(&postcard::to_stdvec(&(job, name, 7_u64)).unwrap())
         };

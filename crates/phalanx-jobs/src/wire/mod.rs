@@ -4,13 +4,13 @@
 //! is not in the table, or if it comes from the wrong end, arrives on the wrong lane or exceeds its size
 //! limit.
 
-mod beat;
 mod call;
 mod claim;
 mod encoding;
 mod event;
 mod gateway;
 mod handover;
+mod heartbeat;
 mod ids;
 mod instance;
 mod listing;
@@ -24,7 +24,6 @@ mod table;
 mod topics;
 mod traced;
 
-pub use beat::{Beat, Gauge, Report};
 pub use call::{Call, Cancel, Forward, ForwardCancel, ForwardOutcome, OnDisconnect, OutcomeOf, Verb};
 pub use claim::{Attach, Attached, Nack, Redirect, Release, StandDown, Standby, Stranded, TaskSnapshot};
 pub(crate) use encoding::to_bytes;
@@ -33,6 +32,7 @@ pub use gateway::{GatewayCall, GatewayCancel, GatewayOutcome};
 pub use handover::{
     CursorsDigest, Declined, HandoverToken, OFFER_STATES_BYTES_MAX, Offer, TaskState, Wanted,
 };
+pub use heartbeat::{Beat, Gauge, Report};
 pub use ids::{CallId, CallIdError, ClassId, CommandStream, TaskId};
 pub use instance::{INSTANCE_NAME_BYTES_MAX, Instance, InstanceError, JOB_NAME_BYTES_MAX};
 pub use listing::{HostedWorker, List, Listed, PAGE_BYTES_MAX};

@@ -165,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_kind_has_one_rule_and_a_cap() {
+    fn each_kind_has_one_rule_and_a_size_limit() {
         for (at, rule) in FRAME_RULES.iter().enumerate() {
             assert!(FRAME_RULES[at + 1..].iter().all(|other| other.kind as u8 != rule.kind as u8));
             assert!(rule.bytes_max > 0 && rule.bytes_max <= TRACED_BYTES_MAX);
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_worker_can_only_speak_of_itself() {
+    fn workers_may_send_only_the_expected_kinds() {
         let may_send: Vec<Kind> = FRAME_RULES
             .iter()
             .filter(|rule| rule.direction == Direction::ToControl)

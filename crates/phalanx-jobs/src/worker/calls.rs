@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 use phalanx_base::{Fence, Generation, Lane, planted};
 
 use super::starts::Start;
-use super::{CALL_TIME_MAX, Running, RunningKind, WorkerCore, WorkerEvent};
-use crate::begun::Begun;
+use super::{CALL_TIME_MAX, CallKind, RunningCall, WorkerCore, WorkerEvent};
 use crate::codec;
 use crate::outcome::{Cap, Outcome, Reason, TaskEnd};
 use crate::session::LinkNumber;
+use crate::started_calls::Begun;
 use crate::tasks::Watch;
 use crate::transmit::Transmit;
 use crate::wire::{Call, CallId, ClassId, OutcomeOf, TaskId, Verb};
@@ -63,7 +63,7 @@ impl WorkerCore {
                 }
                 // The class limit applies only to job tasks. A caller that starts a task directly gets the
                 // handler's own error.
-                let cap = self.class_caps.get(&class.name).filter(|_| instance.is_some());
+                let cap = self.class_limits.get(&class.name).filter(|_| instance.is_some());
                 let is_class_full = cap.is_some_and(|max| self.tasks.running_of(&class.name) >= *max);
                 if is_class_full || self.tasks.running() >= self.config.tasks_max {
                     return Err(Reason::Busy(Cap::Tasks));
@@ -119,8 +119,8 @@ impl WorkerCore {
         let (id, under) = (call.id, (call.generation, call.fence));
         match call.verb {
             Verb::Request { class, body } => {
-                self.begin_running(id.clone(), link, deadline, RunningKind::Request);
-                self.traces.note(&id);
+                self.begin_running(id.clone(), link, deadline, CallKind::Request);
+                self.traces.record(&id);
                 self.events.push_back(WorkerEvent::RunRequest {
                     call: id,
                     under,
@@ -131,23 +131,23 @@ impl WorkerCore {
             }
             Verb::Start { class, body, on_disconnect, instance } => {
                 let start = Start { class, body, on_disconnect, instance };
-                self.traces.note(&id);
+                self.traces.record(&id);
                 self.begin_task(now, TaskId(id.clone()), under, start);
-                self.answer_at_once(id, link, Outcome::Done(codec::unit()));
+                self.reply_immediately(id, link, Outcome::Done(codec::unit()));
             }
             Verb::Command { task, stream, sequence, body } => {
                 match self.tasks.command(&task, &stream, sequence, &id) {
                     Ok(()) => {
-                        self.begin_running(id.clone(), link, deadline, RunningKind::Command(task.clone()));
-                        self.traces.note(&id);
+                        self.begin_running(id.clone(), link, deadline, CallKind::Command(task.clone()));
+                        self.traces.record(&id);
                         self.events.push_back(WorkerEvent::Command { task, call: id, under, body });
                     }
                     Err(reason) => self.send(link, OutcomeOf { id, outcome: Outcome::NotExecuted(reason) }),
                 }
             }
             Verb::Output { task } => match self.tasks.watch(&task, &id) {
-                Watch::Waiting => self.begin_running(id, link, deadline, RunningKind::Output(task)),
-                Watch::Ended(end) => self.answer_at_once(id, link, Outcome::Done(codec::encode_end(&end))),
+                Watch::Waiting => self.begin_running(id, link, deadline, CallKind::Output(task)),
+                Watch::Ended(end) => self.reply_immediately(id, link, Outcome::Done(codec::encode_end(&end))),
                 Watch::Refused(reason) => {
                     self.send(link, OutcomeOf { id, outcome: Outcome::NotExecuted(reason) });
                 }
@@ -155,23 +155,23 @@ impl WorkerCore {
             Verb::Stop { task, grace_ms } => {
                 let at = now + Duration::from_millis(grace_ms).min(CALL_TIME_MAX);
                 let outcome = self.end_task(&task, |core| core.stop_task(now, &task, at));
-                self.answer_at_once(id, link, outcome);
+                self.reply_immediately(id, link, outcome);
             }
             Verb::Kill { task } => {
                 let outcome = self.end_task(&task, |core| core.abort_task(now, &task, TaskEnd::Killed));
-                self.answer_at_once(id, link, outcome);
+                self.reply_immediately(id, link, outcome);
             }
         }
     }
 
-    fn begin_running(&mut self, id: CallId, link: LinkNumber, deadline: Instant, kind: RunningKind) {
-        self.running_requests += usize::from(matches!(kind, RunningKind::Request));
+    fn begin_running(&mut self, id: CallId, link: LinkNumber, deadline: Instant, kind: CallKind) {
+        self.running_requests += usize::from(matches!(kind, CallKind::Request));
         self.begun.begin(id.clone(), link);
-        self.earliest.note(deadline);
-        self.running.insert(id, Running { deadline, kind });
+        self.earliest.record(deadline);
+        self.running.insert(id, RunningCall { deadline, kind });
     }
 
-    fn answer_at_once(&mut self, id: CallId, link: LinkNumber, outcome: Outcome) {
+    fn reply_immediately(&mut self, id: CallId, link: LinkNumber, outcome: Outcome) {
         if !matches!(outcome, Outcome::NotExecuted(_)) {
             self.begun.begin(id.clone(), link);
             let _ = self.begun.end(&id, outcome.clone());
@@ -183,10 +183,10 @@ impl WorkerCore {
     pub(super) fn cancel(&mut self, id: &CallId, reason: Reason) {
         let Some(running) = self.running.get(id) else { return };
         match &running.kind {
-            RunningKind::Request => self.events.push_back(WorkerEvent::CancelRequest(id.clone())),
+            CallKind::Request => self.events.push_back(WorkerEvent::CancelRequest(id.clone())),
             // The command was already delivered. Just stop waiting for its reply.
-            RunningKind::Command(_) => {}
-            RunningKind::Output(task) => self.tasks.unwatch(task, id),
+            CallKind::Command(_) => {}
+            CallKind::Output(task) => self.tasks.unwatch(task, id),
         }
         self.finish(id, Outcome::Aborted(reason));
     }
@@ -196,14 +196,14 @@ impl WorkerCore {
     pub(super) fn finish(&mut self, id: &CallId, outcome: Outcome) {
         let Some(running) = self.running.remove(id) else { return };
         self.traces.forget(id);
-        self.running_requests -= usize::from(matches!(running.kind, RunningKind::Request));
-        if let RunningKind::Command(task) = &running.kind {
+        self.running_requests -= usize::from(matches!(running.kind, CallKind::Request));
+        if let CallKind::Command(task) = &running.kind {
             self.tasks.command_done(task, id);
         }
         if let Some((link, outcome)) = self.begun.end(id, outcome)
             && self.sessions.contains_key(&link)
         {
-            let frame = OutcomeOf::frame_of(id, outcome);
+            let frame = OutcomeOf::encode_borrowed(id, outcome);
             self.transmits.push_back(Transmit { link, lane: Lane::Request, frame });
         }
     }

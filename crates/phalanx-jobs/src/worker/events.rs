@@ -8,37 +8,37 @@ use crate::session::Session;
 use crate::wire::{Ending, EventBody, EventEntry, TRACES_SINCE, TaskId};
 
 /// The first wire version that supports the [`Ending`] message with a task's exit status.
-const ENDINGS_SINCE: u16 = 3;
+const EXIT_STATUS_SINCE: u16 = 3;
 
 impl WorkerCore {
     /// Appends an event that a task emitted. Events that do not fit in the outbox become a gap.
     pub fn handle_emit(&mut self, task: &TaskId, body: Bytes) {
         self.push_event(task, EventBody::Emitted(body));
-        self.pump_events();
+        self.send_events();
     }
 
     /// Appends an event that a task emitted in a different span than the one that it was started in.
     pub fn handle_traced_emit(&mut self, task: &TaskId, body: Bytes, trace: TraceParent) {
         self.outbox.push_traced(task, EventBody::Emitted(body), trace);
-        self.pump_events();
+        self.send_events();
     }
 
     /// Appends an entry to a task's event log, under the task's trace if it has one.
     pub(super) fn push_event(&mut self, task: &TaskId, body: EventBody) {
-        match self.traces.of(&task.0) {
+        match self.traces.get(&task.0) {
             None => self.outbox.push(task, body),
             Some(trace) => self.outbox.push_traced(task, body, trace),
         };
     }
 
     /// Sends pending events to the current owner, as far as the in-flight window allows.
-    pub(super) fn pump_events(&mut self) {
-        let Some(present) = self.arbiter.present().filter(|_| self.flowing) else { return };
+    pub(super) fn send_events(&mut self) {
+        let Some(present) = self.arbiter.present().filter(|_| self.may_send_events) else { return };
         let (link, fence) = (present.link, present.fence);
         let wire = self.sessions.get(&link).map_or(1, Session::wire);
         while let Some((task, entry)) = self.outbox.poll_send() {
             // Send the exit status first, so that the owner has it when the task's end arrives.
-            if wire >= ENDINGS_SINCE
+            if wire >= EXIT_STATUS_SINCE
                 && entry.body.end().is_some()
                 && let Some(ending) = self.tasks.ending(&task)
             {

@@ -3,9 +3,9 @@
 use std::time::Instant;
 
 use super::WorkerCore;
-use crate::begun::Begun;
 use crate::codec;
 use crate::outcome::Outcome;
+use crate::started_calls::Begun;
 use crate::tasks::TaskStart;
 use crate::wire::{OnDisconnect, TaskId};
 
@@ -40,7 +40,7 @@ impl WorkerCore {
     /// Records whether a task's work continues after the worker's process ends.
     pub fn handle_outlives(&mut self, task: &TaskId, outlives: bool) {
         self.tasks.set_outlives(task, outlives);
-        self.note_stopped();
+        self.update_stopped_status();
     }
 
     /// Returns the number of running tasks that the worker leaves running when it stops.

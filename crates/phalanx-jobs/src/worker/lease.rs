@@ -16,31 +16,31 @@ const RENEWALS_PER_SILENCE: u32 = 15;
 #[derive(Debug, Default)]
 pub(super) struct Lease {
     /// The current owner's fence, and the time of its last sign of life.
-    heard: Option<(Fence, Instant)>,
+    last_seen: Option<(Fence, Instant)>,
     /// Signs of life before this time do not renew the lease.
     renews_from: Option<Instant>,
 }
 
 impl Lease {
     /// Returns the new expiry time, if this sign of life renews the lease.
-    fn renew(&mut self, fence: Fence, heard_at: Instant, silence_max: Duration) -> Option<Instant> {
-        match self.heard.replace((fence, heard_at)) {
+    fn renew(&mut self, fence: Fence, seen_at: Instant, silence_max: Duration) -> Option<Instant> {
+        match self.last_seen.replace((fence, seen_at)) {
             Some((same, before)) if same == fence => {
-                if heard_at > before + silence_max {
+                if seen_at > before + silence_max {
                     // The worker was stalled and is reading old frames. Wait for the session to show that it
                     // is still alive.
-                    self.renews_from = Some(heard_at + silence_max);
+                    self.renews_from = Some(seen_at + silence_max);
                 }
             }
             _ => self.renews_from = None,
         }
-        if self.renews_from.is_some_and(|from| heard_at < from) {
+        if self.renews_from.is_some_and(|from| seen_at < from) {
             return None;
         }
         let step = silence_max / RENEWALS_PER_SILENCE;
-        self.renews_from = Some(heard_at + step);
+        self.renews_from = Some(seen_at + step);
         // One step covers the signs of life that renew nothing. The other lets a healthy worker act before the lease expires.
-        Some(heard_at + silence_max + 2 * step)
+        Some(seen_at + silence_max + 2 * step)
     }
 }
 
@@ -48,8 +48,8 @@ impl WorkerCore {
     /// Returns the lease's new expiry time if the owner has renewed it since the last call.
     pub(crate) fn poll_lease(&mut self) -> Option<Instant> {
         let present = self.arbiter.present()?;
-        let heard_at = self.sessions.get(&present.link)?.heard_at();
-        self.lease.renew(present.fence, heard_at, self.config.silence_max)
+        let seen_at = self.sessions.get(&present.link)?.last_seen_at();
+        self.lease.renew(present.fence, seen_at, self.config.silence_max)
     }
 }
 
@@ -62,8 +62,8 @@ mod tests {
     fn only_fresh_signs_of_life_renew_the_lease() {
         let (start, mut lease) = (Instant::now(), Lease::default());
         let mut renew = |fence, second| {
-            let heard_at = start + Duration::from_secs(second);
-            let expiry = lease.renew(Fence(fence), heard_at, Duration::from_secs(15));
+            let seen_at = start + Duration::from_secs(second);
+            let expiry = lease.renew(Fence(fence), seen_at, Duration::from_secs(15));
             expiry.map(|expiry| (expiry - start).as_secs())
         };
         assert_eq!([renew(1, 0), renew(1, 0), renew(1, 5)], [Some(17), None, Some(22)]);

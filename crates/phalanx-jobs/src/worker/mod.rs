@@ -16,12 +16,12 @@ mod lease;
 mod reports;
 mod sessions;
 mod starts;
-mod states;
+mod status;
 mod traces;
 
 use lease::Lease;
-use reports::Reports;
-use starts::Held;
+use reports::ReportSchedule;
+use starts::PendingStart;
 pub use starts::SUPERSEDED_GRACE;
 use traces::Traces;
 
@@ -32,17 +32,17 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use phalanx_base::{Boot, Fence, Generation, Labels, NodeId, NodeStatus, Role, Usage};
 
-use crate::begun::BegunTable;
 use crate::call_map::CallMap;
 use crate::config::{Config, DISCONNECT_GRACE};
 use crate::counts::WorkerCounts;
-use crate::earliest::Earliest;
+use crate::earliest_deadline::EarliestDeadline;
 use crate::events::Outbox;
 use crate::instances::InstanceTable;
 use crate::outcome::{Outcome, Reason, TaskEnd};
 use crate::ownership::Arbiter;
 use crate::program_exit::ProgramExit;
 use crate::session::{LinkNumber, Session};
+use crate::started_calls::BegunTable;
 use crate::tasks::TaskTable;
 use crate::transmit::Transmit;
 use crate::wire::{Attach, CallId, ClassId, EventBody, Frame, Instance, Message, Standby, TaskId, rule};
@@ -147,7 +147,7 @@ pub struct WorkerCore {
     identity: WorkerIdentity,
     config: Config,
     /// The task limits of the classes whose handlers set their own.
-    class_caps: BTreeMap<Cow<'static, str>, usize>,
+    class_limits: BTreeMap<Cow<'static, str>, usize>,
     status: NodeStatus,
     arbiter: Arbiter,
     sessions: BTreeMap<LinkNumber, Session>,
@@ -155,28 +155,28 @@ pub struct WorkerCore {
     /// roster wins immediately.
     refused_claims: BTreeMap<LinkNumber, Attach>,
     /// The links to control nodes that have redirected the worker to another owner.
-    sent_on: BTreeSet<LinkNumber>,
+    redirected_by: BTreeSet<LinkNumber>,
     /// The number of transfers in progress on each link.
     transfers: BTreeMap<LinkNumber, usize>,
     begun: BegunTable,
-    running: CallMap<Running>,
+    running: CallMap<RunningCall>,
     /// The earliest deadline of the running calls.
-    earliest: Earliest,
+    earliest: EarliestDeadline,
     tasks: TaskTable,
     instances: InstanceTable,
     /// The tasks that are waiting for an earlier attempt to end.
-    held: BTreeMap<TaskId, Held>,
+    pending_starts: BTreeMap<TaskId, PendingStart>,
     outbox: Outbox,
     traces: Traces,
     /// Whether the current owner has sent a heartbeat under its fence. It then knows all event logs, so
     /// events may be sent.
-    flowing: bool,
+    may_send_events: bool,
     /// Whether the current labels have been sent to the current owner.
-    labels_told: bool,
+    labels_reported: bool,
     /// The worker's current resource usage. `reported_usage` is the last value sent to the current owner.
     usage: Usage,
-    usage_told: Option<Usage>,
-    reports: Reports,
+    reported_usage: Option<Usage>,
+    reports: ReportSchedule,
     lease: Lease,
     /// The number of running calls that are requests.
     running_requests: usize,
@@ -186,13 +186,13 @@ pub struct WorkerCore {
 
 /// A call in progress: its deadline, and the kind of result that it waits for.
 #[derive(Debug)]
-struct Running {
+struct RunningCall {
     deadline: Instant,
-    kind: RunningKind,
+    kind: CallKind,
 }
 
 #[derive(Debug)]
-enum RunningKind {
+enum CallKind {
     Request,
     Command(TaskId),
     Output(TaskId),
@@ -206,26 +206,26 @@ impl WorkerCore {
         Self {
             identity,
             config,
-            class_caps: BTreeMap::new(),
+            class_limits: BTreeMap::new(),
             status: NodeStatus::Ready,
             arbiter: Arbiter::default(),
             sessions: BTreeMap::new(),
             refused_claims: BTreeMap::new(),
-            sent_on: BTreeSet::new(),
+            redirected_by: BTreeSet::new(),
             transfers: BTreeMap::new(),
             begun: BegunTable::default(),
             running: CallMap::default(),
-            earliest: Earliest::default(),
+            earliest: EarliestDeadline::default(),
             tasks: TaskTable::default(),
             instances: InstanceTable::default(),
-            held: BTreeMap::new(),
+            pending_starts: BTreeMap::new(),
             outbox,
             traces: Traces::default(),
-            flowing: false,
-            labels_told: true,
+            may_send_events: false,
+            labels_reported: true,
             usage: Usage::default(),
-            usage_told: None,
-            reports: Reports::default(),
+            reported_usage: None,
+            reports: ReportSchedule::default(),
             lease: Lease::default(),
             running_requests: 0,
             transmits: VecDeque::new(),
@@ -236,18 +236,18 @@ impl WorkerCore {
     /// Limits the concurrent tasks of `class`. While `tasks_max` of them run, new tasks of that class that
     /// belong to jobs are refused as busy.
     pub fn cap_class(&mut self, class: ClassId, tasks_max: usize) {
-        self.class_caps.insert(class.name, tasks_max);
+        self.class_limits.insert(class.name, tasks_max);
     }
 
     /// Creates zeroed task metrics for `class`.
-    pub(crate) fn expect_tasks(&mut self, class: &str) {
-        self.tasks.expect(class);
+    pub(crate) fn register_class_metrics(&mut self, class: &str) {
+        self.tasks.register_class(class);
     }
 
     /// Adds the worker's task, event and usage statistics to `counts`.
-    pub(crate) fn tell_counts(&self, counts: &mut WorkerCounts) {
-        self.tasks.tell_counts(counts);
-        self.outbox.tell_counts(counts);
+    pub(crate) fn report_counts(&self, counts: &mut WorkerCounts) {
+        self.tasks.report_counts(counts);
+        self.outbox.report_counts(counts);
         counts.usage = self.usage;
     }
 
@@ -315,7 +315,7 @@ impl WorkerCore {
     /// later attempt that was waiting.
     pub fn handle_task_end(&mut self, now: Instant, task: &TaskId, end: TaskEnd) {
         let Some(waiting) = self.tasks.end(now, task, end.clone()) else { return };
-        self.held.remove(task);
+        self.pending_starts.remove(task);
         let output = crate::codec::encode_end(&end);
         self.push_event(task, EventBody::Ended(end));
         self.traces.forget(&task.0);
@@ -325,11 +325,11 @@ impl WorkerCore {
         for call in waiting.watchers {
             self.finish(&call, Outcome::Done(output.clone()));
         }
-        self.pump_events();
+        self.send_events();
         if let Some(next) = self.instances.end(task) {
-            self.begin_held(now, next);
+            self.begin_pending(now, next);
         }
-        self.note_stopped();
+        self.update_stopped_status();
     }
 
     /// Returns the next frame to send, if any.
@@ -351,7 +351,7 @@ impl WorkerCore {
 
     /// Handles all expired call deadlines, task deadlines and session timers.
     pub fn handle_timeout(&mut self, now: Instant) {
-        for call in self.earliest.passed(now, &self.running, |running| running.deadline) {
+        for call in self.earliest.expired(now, &self.running, |running| running.deadline) {
             self.cancel(&call, Reason::DeadlineExceeded);
         }
         for task in self.tasks.abandoned(now) {

@@ -10,33 +10,34 @@ use crate::wire::{Gauge, Report};
 
 /// The smallest change in a worker's usage, in percent, that is reported. A smaller change would not affect
 /// scheduling.
-const USAGE_NEWS_PERCENT: u8 = 5;
+const USAGE_CHANGE_PERCENT_MIN: u8 = 5;
 
 /// The number of heartbeats that get a report after a change. One is not enough: call outcomes that affect
 /// the task count use another lane, and may reach the owner after the report.
-const AFTER_CHANGE: u8 = 2;
+const REPORTS_AFTER_CHANGE: u8 = 2;
 
 /// The number of heartbeats after which the worker reports even without a change, so that errors in the
 /// owner's view do not persist. This is about five minutes by default.
-const ROUND: u8 = 60;
+const REFRESH_HEARTBEATS: u8 = 60;
 
 /// Decides which heartbeats get a report on a link whose acknowledgements already show liveness.
 #[derive(Debug, Default)]
-pub(super) struct Reports {
+pub(super) struct ReportSchedule {
     /// The total number of task starts and ends at the time of the last heartbeat.
     changes: u64,
     /// The number of heartbeats since the last change or periodic report.
-    beats: u8,
+    heartbeats: u8,
 }
 
-impl Reports {
+impl ReportSchedule {
     /// Counts a heartbeat and returns whether it should get a report.
     fn is_due(&mut self, changes: u64) -> bool {
         if changes != self.changes {
-            *self = Self { changes, beats: 0 };
+            *self = Self { changes, heartbeats: 0 };
         }
-        self.beats = if self.beats == ROUND { AFTER_CHANGE } else { self.beats + 1 };
-        self.beats <= AFTER_CHANGE
+        self.heartbeats =
+            if self.heartbeats == REFRESH_HEARTBEATS { REPORTS_AFTER_CHANGE } else { self.heartbeats + 1 };
+        self.heartbeats <= REPORTS_AFTER_CHANGE
     }
 }
 
@@ -51,29 +52,29 @@ impl WorkerCore {
 
     /// Responds to a heartbeat on a link that acknowledges it automatically, by sending only what has
     /// changed.
-    pub(super) fn tell_news(&mut self, link: LinkNumber) {
+    pub(super) fn report_changes(&mut self, link: LinkNumber) {
         let session = self.sessions.get(&link).filter(|session| session.is_acknowledged());
         let Some(fence) = session.and_then(Session::fence) else { return };
         if self.reports.is_due(self.tasks.changes()) {
             self.report(link, fence);
         } else {
-            self.gauge(link, fence);
+            self.report_usage(link, fence);
         }
     }
 
     pub(super) fn report(&mut self, link: LinkNumber, fence: Fence) {
         let tasks = u32::try_from(self.tasks.running()).unwrap_or(u32::MAX);
-        let labels = (!self.labels_told).then(|| self.identity.labels.clone());
-        self.labels_told = true;
+        let labels = (!self.labels_reported).then(|| self.identity.labels.clone());
+        self.labels_reported = true;
         self.send(link, Report { fence, status: self.status, tasks, labels });
-        self.gauge(link, fence);
+        self.report_usage(link, fence);
     }
 
     /// Sends the worker's resource usage to the owner if it has changed significantly.
-    pub(super) fn gauge(&mut self, link: LinkNumber, fence: Fence) {
-        let known = self.usage_told.unwrap_or_default();
-        if !self.usage.is_near(&known, USAGE_NEWS_PERCENT) {
-            self.usage_told = Some(self.usage);
+    pub(super) fn report_usage(&mut self, link: LinkNumber, fence: Fence) {
+        let known = self.reported_usage.unwrap_or_default();
+        if !self.usage.is_near(&known, USAGE_CHANGE_PERCENT_MIN) {
+            self.reported_usage = Some(self.usage);
             self.send(link, Gauge { fence, usage: self.usage });
         }
     }
@@ -82,14 +83,14 @@ impl WorkerCore {
 #[cfg(test)]
 #[allow(clippy::disallowed_methods, reason = "any instant will do")]
 mod tests {
-    use super::super::tests::{attached, beat, call, sent, start};
+    use super::super::tests::{attached, call, heartbeat, sent, start};
     use super::*;
     use crate::config::Config;
     use crate::wire::Message;
     use phalanx_base::Lane;
 
     #[test]
-    fn beats_that_the_link_answers_are_answered_after_changes_and_now_and_then() {
+    fn acknowledged_link_reports_only_after_changes_and_periodically() {
         let mut now = Instant::now();
         let mut worker = attached(now, Config::default());
         worker.handle_wire(LinkNumber(1), 7);
@@ -100,7 +101,7 @@ mod tests {
                 worker.handle_frame(now, LinkNumber(1), Lane::Request, &call(1, 1, start())).unwrap();
             }
             now += Config::default().beat_interval;
-            worker.handle_frame(now, LinkNumber(1), Lane::Control, &beat(1)).unwrap();
+            worker.handle_frame(now, LinkNumber(1), Lane::Control, &heartbeat(1)).unwrap();
             worker.handle_timeout(now);
             let sent = sent(&mut worker).into_iter();
             let tasks = sent.filter_map(|message| match message {

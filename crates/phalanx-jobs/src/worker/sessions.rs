@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use phalanx_base::{Boot, Fence, Lane, NodeId, Usage, planted};
 
-use super::reports::Reports;
+use super::reports::ReportSchedule;
 use super::{WorkerCore, WorkerEvent};
 use crate::ownership::Verdict;
 use crate::session::{Admitted, LinkNumber, Session, SessionLink, SessionTimeout, Side, Violation};
@@ -38,9 +38,9 @@ impl WorkerCore {
     pub fn handle_link_lost(&mut self, now: Instant, link: LinkNumber) {
         self.sessions.remove(&link);
         self.refused_claims.remove(&link);
-        self.sent_on.remove(&link);
+        self.redirected_by.remove(&link);
         self.transmits.retain(|transmit| transmit.link != link);
-        self.orphan(now, link);
+        self.handle_owner_lost(now, link);
     }
 
     /// Handles a frame from a control node.
@@ -68,16 +68,16 @@ impl WorkerCore {
             Message::Attach(attach) => self.handle_attach(now, link, attach),
             Message::Redirect(redirect) => {
                 self.refused_claims.remove(&link);
-                self.sent_on.insert(link);
+                self.redirected_by.insert(link);
                 self.events.push_back(WorkerEvent::Redirected(redirect.owner));
             }
             Message::Release(release) => self.handle_release(now, link, release),
-            Message::Beat(beat) => {
-                self.arbiter.handle_beat(link, beat.roster);
-                self.flowing = true;
-                self.pump_events();
-                self.events.extend(beat.standbys.map(WorkerEvent::Standbys));
-                self.tell_news(link);
+            Message::Beat(heartbeat) => {
+                self.arbiter.handle_beat(link, heartbeat.roster);
+                self.may_send_events = true;
+                self.send_events();
+                self.events.extend(heartbeat.standbys.map(WorkerEvent::Standbys));
+                self.report_changes(link);
                 // Send the report now, so that it shares a packet with QUIC's acknowledgement of the
                 // heartbeat.
                 self.time_out_sessions(now);
@@ -85,7 +85,7 @@ impl WorkerCore {
             Message::Ack(ack) => {
                 self.outbox.ack(&ack.task, ack.through, ack.checkpoint);
                 self.events.push_back(WorkerEvent::Acknowledged(ack.task, ack.through));
-                self.pump_events();
+                self.send_events();
             }
             Message::Call(call) => self.handle_call(now, link, call),
             Message::Cancel(cancel) => self.cancel(&cancel.id, crate::outcome::Reason::Cancelled),
@@ -97,9 +97,9 @@ impl WorkerCore {
     fn handle_attach(&mut self, now: Instant, link: LinkNumber, attach: Attach) {
         let Some(session) = self.sessions.get(&link) else { return };
         let control = session.peer().clone();
-        self.sent_on.remove(&link);
-        let given = self.is_given_to(&control, &attach);
-        match self.arbiter.handle_attach(now, link, &control, &attach, given) {
+        self.redirected_by.remove(&link);
+        let is_handover = self.has_valid_handover_token(&control, &attach);
+        match self.arbiter.handle_attach(now, link, &control, &attach, is_handover) {
             Verdict::Refused { present, fence } => {
                 self.refused_claims.insert(link, attach);
                 self.send(link, Nack { present, fence });
@@ -116,22 +116,22 @@ impl WorkerCore {
                 }
                 self.tasks.on_connect();
                 self.refused_claims.remove(&link);
-                self.welcome(link, fence);
+                self.send_initial_state(link, fence);
                 self.events.push_back(WorkerEvent::Owned {
                     owner: control,
                     fence,
-                    given,
+                    given: is_handover,
                     standbys: attach.standbys,
                 });
                 self.events.push_back(WorkerEvent::Status(self.status));
-                self.leave_guides(now);
+                self.close_redirect_links(now);
             }
         }
     }
 
     /// Closes the links to control nodes that only redirected the worker, now that it has an owner.
-    fn leave_guides(&mut self, now: Instant) {
-        for link in std::mem::take(&mut self.sent_on) {
+    fn close_redirect_links(&mut self, now: Instant) {
+        for link in std::mem::take(&mut self.redirected_by) {
             if self.sessions.get(&link).is_some_and(Session::is_unclaimed) {
                 self.close(now, link, "the worker has found its owner");
             }
@@ -141,11 +141,11 @@ impl WorkerCore {
     /// Returns whether a claim carries a valid handover token: the current owner named this claimant, and all
     /// its acknowledgements have arrived. Otherwise the new owner would not resume where the current one
     /// stopped.
-    fn is_given_to(&self, control: &Boot, attach: &Attach) -> bool {
+    fn has_valid_handover_token(&self, control: &Boot, attach: &Attach) -> bool {
         let (Some(bytes), Some(present)) = (&attach.handover_token, self.arbiter.present()) else {
             return false;
         };
-        let present_token = HandoverToken {
+        let expected_token = HandoverToken {
             worker: self.identity.boot.node.clone(),
             generation: self.identity.boot.generation,
             fence: present.fence,
@@ -153,18 +153,18 @@ impl WorkerCore {
             cursors: self.outbox.cursors(),
         };
         if planted!("token-without-cursors") {
-            return HandoverToken::decode(bytes).is_some_and(|token| token.fence == present_token.fence);
+            return HandoverToken::decode(bytes).is_some_and(|token| token.fence == expected_token.fence);
         }
-        HandoverToken::decode(bytes) == Some(present_token)
+        HandoverToken::decode(bytes) == Some(expected_token)
     }
 
     /// Sends the worker's state and event log snapshots to a new owner.
     ///
     /// Unacknowledged events are resent only after the owner's first heartbeat. Lanes are not ordered
     /// relative to each other, and an event must not arrive before the snapshot of its log.
-    fn welcome(&mut self, link: LinkNumber, fence: Fence) {
-        (self.flowing, self.labels_told, self.usage_told) = (false, true, None);
-        self.reports = Reports::default();
+    fn send_initial_state(&mut self, link: LinkNumber, fence: Fence) {
+        (self.may_send_events, self.labels_reported, self.reported_usage) = (false, true, None);
+        self.reports = ReportSchedule::default();
         #[cfg(phalanx_planted)]
         if planted!("forgotten-outbox") {
             self.outbox.forget_unsent();
@@ -182,7 +182,7 @@ impl WorkerCore {
         for snapshot in snapshots {
             self.send(link, snapshot);
         }
-        self.gauge(link, fence);
+        self.report_usage(link, fence);
     }
 
     /// Reports to the linked control nodes that the worker cannot reach `owner`, so that one of them hosts it
@@ -195,7 +195,7 @@ impl WorkerCore {
         let links: Vec<LinkNumber> = others.map(Session::link).collect();
         for link in links {
             // This node may now claim the worker, so its link must stay open.
-            self.sent_on.remove(&link);
+            self.redirected_by.remove(&link);
             self.send(link, Stranded { owner: owner.clone() });
         }
     }
@@ -205,11 +205,11 @@ impl WorkerCore {
             session.retire(now);
         }
         self.events.push_back(WorkerEvent::Redirected(release.owner));
-        self.orphan(now, link);
+        self.handle_owner_lost(now, link);
     }
 
     /// Handles the loss of the current owner if it was on `link`.
-    fn orphan(&mut self, now: Instant, link: LinkNumber) {
+    fn handle_owner_lost(&mut self, now: Instant, link: LinkNumber) {
         if !self.arbiter.handle_lost(link) {
             return;
         }
@@ -263,8 +263,8 @@ impl WorkerCore {
         }
     }
 
-    fn close(&mut self, now: Instant, link: LinkNumber, why: &'static str) {
+    fn close(&mut self, now: Instant, link: LinkNumber, reason: &'static str) {
         self.handle_link_lost(now, link);
-        self.events.push_back(WorkerEvent::CloseLink(link, why));
+        self.events.push_back(WorkerEvent::CloseLink(link, reason));
     }
 }

@@ -32,7 +32,7 @@ pub(super) struct Start {
 /// A task that is waiting for an earlier attempt to end. Each instance has at most one, and it counts toward
 /// the task limit.
 #[derive(Debug)]
-pub(super) struct Held {
+pub(super) struct PendingStart {
     class: Cow<'static, str>,
     body: Bytes,
     instance: Option<Instance>,
@@ -48,32 +48,32 @@ impl WorkerCore {
         start: Start,
     ) {
         let Start { class, body, on_disconnect, instance } = start;
-        let found = match &instance {
+        let predecessors = match &instance {
             Some(instance) => self.instances.accept(instance, task.clone()),
             None => Default::default(),
         };
-        let waits = found.running.is_some();
-        let of_table = TaskStart { class: class.clone(), instance: instance.clone(), on_disconnect, waits };
-        self.tasks.start(now, task.clone(), of_table);
+        let waits = predecessors.running.is_some();
+        let task_start = TaskStart { class: class.clone(), instance: instance.clone(), on_disconnect, waits };
+        self.tasks.start(now, task.clone(), task_start);
         self.outbox.open(task.clone(), class.clone(), instance.clone());
         if waits {
-            self.held.insert(task.clone(), Held { class: class.name, body, instance });
+            self.pending_starts.insert(task.clone(), PendingStart { class: class.name, body, instance });
             self.events.push_back(WorkerEvent::TaskAccepted { task, under });
         } else {
             let under = Some(under);
             self.events.push_back(WorkerEvent::RunTask { task, under, class: class.name, body, instance });
         }
-        if let Some(between) = found.waiting {
-            self.handle_task_end(now, &between, TaskEnd::Aborted(Reason::Superseded));
+        if let Some(obsolete) = predecessors.waiting {
+            self.handle_task_end(now, &obsolete, TaskEnd::Aborted(Reason::Superseded));
         }
-        if let Some(earlier) = found.running {
+        if let Some(earlier) = predecessors.running {
             self.stop_task(now, &earlier, now + SUPERSEDED_GRACE);
         }
     }
 
     /// Starts a task that was waiting for an earlier attempt.
-    pub(super) fn begin_held(&mut self, now: Instant, task: TaskId) {
-        let Some(Held { class, body, instance }) = self.held.remove(&task) else { return };
+    pub(super) fn begin_pending(&mut self, now: Instant, task: TaskId) {
+        let Some(PendingStart { class, body, instance }) = self.pending_starts.remove(&task) else { return };
         self.tasks.begin(now, &task);
         self.events.push_back(WorkerEvent::RunTask { task, under: None, class, body, instance });
     }
@@ -85,7 +85,7 @@ impl WorkerCore {
 
     /// Asks a task to stop by the deadline `at`. A task that is still waiting to start ends immediately.
     pub(super) fn stop_task(&mut self, now: Instant, task: &TaskId, at: Instant) {
-        if self.held.contains_key(task) {
+        if self.pending_starts.contains_key(task) {
             return self.handle_task_end(now, task, TaskEnd::Stopped);
         }
         self.tasks.stop(task, at);
@@ -94,7 +94,7 @@ impl WorkerCore {
 
     /// Aborts a task immediately and records `end` as its outcome.
     pub(super) fn abort_task(&mut self, now: Instant, task: &TaskId, end: TaskEnd) {
-        if !self.held.contains_key(task) {
+        if !self.pending_starts.contains_key(task) {
             self.events.push_back(WorkerEvent::AbortTask(task.clone()));
         }
         self.handle_task_end(now, task, end);

@@ -32,7 +32,7 @@ fn attach() -> Frame {
         .to_frame()
 }
 
-pub(super) fn beat(fence: u64) -> Frame {
+pub(super) fn heartbeat(fence: u64) -> Frame {
     Message::from(Beat { fence: Fence(fence), roster: RosterVersion(1), standbys: None }).to_frame()
 }
 
@@ -62,12 +62,12 @@ pub(super) fn attached(now: Instant, config: Config) -> WorkerCore {
     worker
 }
 
-fn goes_on(on_disconnect: crate::wire::OnDisconnect) -> crate::tasks::TaskStart {
+fn kept_task_start(on_disconnect: crate::wire::OnDisconnect) -> crate::tasks::TaskStart {
     crate::tasks::TaskStart { class: class(), instance: None, on_disconnect, waits: false }
 }
 
 #[test]
-fn what_breaks_the_rules_has_no_effect() {
+fn protocol_violations_have_no_effect() {
     let now = Instant::now();
     let mut worker = worker(Config::default());
     worker.handle_session(now, LinkNumber(1), boot("a"));
@@ -75,16 +75,16 @@ fn what_breaks_the_rules_has_no_effect() {
     let stand_down = Message::from(StandDown { fence: Fence(1) }).to_frame();
     assert_eq!(refuse(Lane::Control, &stand_down), Violation::NotPermitted(Kind::StandDown));
     assert_eq!(refuse(Lane::Request, &attach()), Violation::WrongLane(Kind::Attach, Lane::Request));
-    assert_eq!(refuse(Lane::Control, &beat(1)), Violation::OutOfOrder(Kind::Beat));
-    let nonsense = Frame { kind: Kind::Attach as u8, body: Bytes::from_static(&[0xff]) };
-    assert_eq!(refuse(Lane::Control, &nonsense), Violation::Decode(DecodeError::Body(Kind::Attach)));
+    assert_eq!(refuse(Lane::Control, &heartbeat(1)), Violation::OutOfOrder(Kind::Beat));
+    let malformed = Frame { kind: Kind::Attach as u8, body: Bytes::from_static(&[0xff]) };
+    assert_eq!(refuse(Lane::Control, &malformed), Violation::Decode(DecodeError::Body(Kind::Attach)));
     assert_eq!((worker.poll_transmit(), worker.poll_event(), worker.owner()), (None, None, None));
     assert_eq!(worker.handle_frame(now, LinkNumber(7), Lane::Control, &attach()), Ok(()), "no such session");
     assert_eq!(worker.owner(), None);
 }
 
 #[test]
-fn a_claim_on_a_second_link_is_refused_and_nothing_else_runs_there() {
+fn second_claim_is_refused_and_its_calls_are_fenced() {
     let now = Instant::now();
     let mut worker = attached(now, Config::default());
     worker.handle_session(now, LinkNumber(2), boot("b"));
@@ -93,13 +93,13 @@ fn a_claim_on_a_second_link_is_refused_and_nothing_else_runs_there() {
     worker.handle_frame(now, LinkNumber(2), Lane::Request, &call(1, 1, start())).unwrap();
     assert!(matches!(
         &sent(&mut worker)[..],
-        [Message::Outcome(said)] if said.outcome == Outcome::NotExecuted(Reason::Fenced)
+        [Message::Outcome(reply)] if reply.outcome == Outcome::NotExecuted(Reason::Fenced)
     ));
     assert_eq!(worker.running_tasks(), 0);
 }
 
 #[test]
-fn whoever_has_shown_the_way_is_left_once_the_owner_is_found() {
+fn redirecting_links_are_closed_once_owner_is_found() {
     let now = Instant::now();
     let mut worker = worker(Config::default());
     let owner = Standby { node: boot("b").node, addresses: AddressList::default() };
@@ -129,27 +129,27 @@ fn whoever_has_shown_the_way_is_left_once_the_owner_is_found() {
 }
 
 #[test]
-fn events_wait_for_the_first_beat_under_the_fence() {
+fn events_wait_for_first_heartbeat_under_current_fence() {
     let now = Instant::now();
     let mut worker = attached(now, Config::default());
     worker.handle_frame(now, LinkNumber(1), Lane::Request, &call(1, 1, start())).unwrap();
     worker.handle_emit(&TaskId(CallId { caller: boot("a"), sequence: 1 }), Bytes::from_static(b"1"));
     assert!(matches!(sent(&mut worker)[..], [Message::Outcome(_)]));
-    worker.handle_frame(now, LinkNumber(1), Lane::Control, &beat(1)).unwrap();
+    worker.handle_frame(now, LinkNumber(1), Lane::Control, &heartbeat(1)).unwrap();
     assert!(matches!(sent(&mut worker)[..], [Message::Event(_)]));
     // A new session waits for a heartbeat again.
     worker.handle_link_lost(now, LinkNumber(1));
     worker.handle_session(now, LinkNumber(2), boot("a"));
     worker.handle_frame(now, LinkNumber(2), Lane::Control, &attach()).unwrap();
     assert!(matches!(sent(&mut worker)[..], [Message::Attached(_), Message::TaskSnapshot(_)]));
-    worker.handle_frame(now, LinkNumber(2), Lane::Control, &beat(1)).unwrap();
+    worker.handle_frame(now, LinkNumber(2), Lane::Control, &heartbeat(1)).unwrap();
     assert!(sent(&mut worker).is_empty(), "a heartbeat with a stale fence must not release events");
-    worker.handle_frame(now, LinkNumber(2), Lane::Control, &beat(2)).unwrap();
+    worker.handle_frame(now, LinkNumber(2), Lane::Control, &heartbeat(2)).unwrap();
     assert!(matches!(sent(&mut worker)[..], [Message::Event(_)]));
 }
 
 #[test]
-fn waiting_for_an_end_takes_no_place_of_a_request() {
+fn output_calls_do_not_count_toward_request_limit() {
     let now = Instant::now();
     let config = Config { running_requests_max: 1, tasks_max: 1, ..Config::default() };
     let mut worker = attached(now, config);
@@ -163,8 +163,8 @@ fn waiting_for_an_end_takes_no_place_of_a_request() {
     let refused: Vec<u64> = sent(&mut worker)
         .into_iter()
         .filter_map(|message| match message {
-            Message::Outcome(said) if matches!(said.outcome, Outcome::NotExecuted(_)) => {
-                Some(said.id.sequence)
+            Message::Outcome(reply) if matches!(reply.outcome, Outcome::NotExecuted(_)) => {
+                Some(reply.id.sequence)
             }
             _ => None,
         })
@@ -175,7 +175,7 @@ fn waiting_for_an_end_takes_no_place_of_a_request() {
 }
 
 #[test]
-fn a_time_that_lies_in_the_far_future_is_cut_short() {
+fn excessive_call_timeout_is_capped() {
     let now = Instant::now();
     let mut worker = attached(now, Config::default());
     let id = CallId { caller: boot("a"), sequence: 1 };
@@ -190,7 +190,7 @@ fn a_time_that_lies_in_the_far_future_is_cut_short() {
 }
 
 #[test]
-fn a_claim_that_was_refused_wins_when_the_owner_gives_up() {
+fn refused_claim_wins_when_owner_releases_worker() {
     let now = Instant::now();
     let mut worker = attached(now, Config::default());
     worker.handle_session(now, LinkNumber(2), boot("b"));
@@ -204,7 +204,7 @@ fn a_claim_that_was_refused_wins_when_the_owner_gives_up() {
 }
 
 #[test]
-fn a_call_without_time_left_never_begins() {
+fn expired_call_never_starts() {
     let now = Instant::now();
     let mut worker = attached(now, Config::default());
     let id = CallId { caller: boot("a"), sequence: 1 };
@@ -217,7 +217,7 @@ fn a_call_without_time_left_never_begins() {
 }
 
 #[test]
-fn usage_is_told_when_it_is_news_and_anew_to_each_owner() {
+fn usage_is_reported_on_change_and_to_each_new_owner() {
     let now = Instant::now();
     let mut worker = attached(now, Config::default());
     let gauges = |worker: &mut WorkerCore| {
@@ -230,12 +230,12 @@ fn usage_is_told_when_it_is_news_and_anew_to_each_owner() {
     };
     let usage = |cpu| Usage { cpu_percent: Some(cpu), ..Usage::default() };
     let mut at = now;
-    for (cpu, told) in [(40, vec![40]), (44, vec![]), (45, vec![45]), (45, vec![])] {
+    for (cpu, expected) in [(40, vec![40]), (44, vec![]), (45, vec![45]), (45, vec![])] {
         worker.handle_usage(usage(cpu));
         at += 2 * Config::default().beat_interval;
-        worker.handle_frame(at, LinkNumber(1), Lane::Control, &beat(1)).unwrap();
+        worker.handle_frame(at, LinkNumber(1), Lane::Control, &heartbeat(1)).unwrap();
         worker.handle_timeout(at);
-        assert_eq!(gauges(&mut worker), told, "{cpu}");
+        assert_eq!(gauges(&mut worker), expected, "{cpu}");
     }
     worker.handle_link_lost(at, LinkNumber(1));
     worker.handle_session(at, LinkNumber(2), boot("a"));
@@ -252,27 +252,27 @@ fn began(worker: &mut WorkerCore) -> bool {
 }
 
 #[test]
-fn a_kept_task_goes_on_as_any_other_and_a_repeat_of_its_start_starts_nothing() {
+fn kept_task_continues_and_duplicate_start_is_ignored() {
     let now = Instant::now();
     let mut worker = worker(Config { tasks_max: 1, ..Config::default() });
     for sequence in [5, 6] {
-        assert!(worker.handle_kept(now, id(sequence), goes_on(crate::wire::OnDisconnect::Keep)));
+        assert!(worker.handle_kept(now, id(sequence), kept_task_start(crate::wire::OnDisconnect::Keep)));
         assert!(
-            !worker.handle_kept(now, id(sequence), goes_on(crate::wire::OnDisconnect::Keep)),
+            !worker.handle_kept(now, id(sequence), kept_task_start(crate::wire::OnDisconnect::Keep)),
             "a task cannot be adopted twice"
         );
     }
     worker.handle_session(now, LinkNumber(1), boot("a"));
     worker.handle_frame(now, LinkNumber(1), Lane::Control, &attach()).unwrap();
-    let welcome = sent(&mut worker);
+    let initial_state = sent(&mut worker);
     assert!(matches!(
-        welcome[..],
+        initial_state[..],
         [Message::Attached(_), Message::TaskSnapshot(_), Message::TaskSnapshot(_)]
     ));
     let outcome = |worker: &mut WorkerCore, frame: &Frame| {
         worker.handle_frame(now, LinkNumber(1), Lane::Request, frame).unwrap();
         match &sent(worker)[..] {
-            [Message::Outcome(said)] => Some(said.outcome.clone()),
+            [Message::Outcome(reply)] => Some(reply.outcome.clone()),
             [] => None,
             other => panic!("{other:?}"),
         }
@@ -292,11 +292,11 @@ fn a_kept_task_goes_on_as_any_other_and_a_repeat_of_its_start_starts_nothing() {
     assert!(matches!(worker.poll_event(), Some(WorkerEvent::Command { task, .. }) if task == id(5)));
     let done = TaskEnd::Done(Bytes::from_static(b"ended"));
     worker.handle_task_end(now, &id(5), done.clone());
-    let told: Vec<_> = sent(&mut worker);
+    let messages: Vec<_> = sent(&mut worker);
     let end = Outcome::Done(crate::codec::encode_end(&done));
     assert!(
-        told.iter().any(|said| matches!(said, Message::Outcome(said) if said.outcome == end)),
-        "{told:?}"
+        messages.iter().any(|reply| matches!(reply, Message::Outcome(reply) if reply.outcome == end)),
+        "{messages:?}"
     );
     let lost = Some(Outcome::NotExecuted(Reason::NoSuchTask));
     assert_eq!(
@@ -307,7 +307,7 @@ fn a_kept_task_goes_on_as_any_other_and_a_repeat_of_its_start_starts_nothing() {
 }
 
 #[test]
-fn a_worker_that_stops_leaves_alone_what_outlives_it() {
+fn stopping_worker_leaves_outliving_tasks_running() {
     let now = Instant::now();
     let mut worker = attached(now, Config::default());
     for sequence in 1..=3 {
@@ -320,13 +320,13 @@ fn a_worker_that_stops_leaves_alone_what_outlives_it() {
     worker.handle_frame(now, LinkNumber(1), Lane::Request, &call(9, 1, stop)).unwrap();
     let _ = std::iter::from_fn(|| worker.poll_event()).count();
     worker.handle_stop(now, now + Duration::from_secs(9));
-    let told: Vec<_> = std::iter::from_fn(|| worker.poll_event())
+    let stopped: Vec<_> = std::iter::from_fn(|| worker.poll_event())
         .filter_map(|event| match event {
             WorkerEvent::StopTask(task, _) => Some(task),
             _ => None,
         })
         .collect();
-    assert_eq!(told, [id(1)], "the third already has an earlier deadline");
+    assert_eq!(stopped, [id(1)], "the third already has an earlier deadline");
     worker.handle_task_end(now, &id(1), TaskEnd::Stopped);
     assert_eq!(worker.status(), NodeStatus::Stopping);
     worker.handle_task_end(now, &id(3), TaskEnd::Stopped);
@@ -354,11 +354,11 @@ fn a_graceful_stop_gives_each_task_its_own_grace() {
 }
 
 #[test]
-fn the_time_without_an_owner_counts_for_a_kept_task_from_the_start_of_its_worker() {
+fn kept_task_disconnect_timer_starts_with_worker() {
     let now = Instant::now();
     let mut worker = worker(Config::default());
     let on_disconnect = crate::wire::OnDisconnect::StopAfter { milliseconds: 700 };
-    assert!(worker.handle_kept(now, id(1), goes_on(on_disconnect)));
+    assert!(worker.handle_kept(now, id(1), kept_task_start(on_disconnect)));
     let at = now + Duration::from_millis(700);
     assert_eq!(worker.poll_timeout(), Some(at));
     worker.handle_timeout(at);
@@ -369,32 +369,32 @@ proptest::proptest! {
     /// For any set of kept tasks from any boots of a caller, a kept ID never starts again, however often and
     /// for whichever worker boot it is requested. Every other ID starts at most once.
     #[test]
-    fn what_was_kept_never_starts_again(
+    fn kept_task_never_starts_again(
         kept in proptest::collection::btree_set((1_u64..4, 0_u64..12), 0..10),
-        asked in proptest::collection::vec((1_u64..4, 0_u64..12, 0_u64..3), 1..60),
+        starts in proptest::collection::vec((1_u64..4, 0_u64..12, 0_u64..3), 1..60),
     ) {
         let now = Instant::now();
-        let named = |generation, sequence| {
+        let call_id = |generation, sequence| {
             let generation = Generation::from_u64(generation);
             CallId { caller: Boot { node: boot("a").node, generation }, sequence }
         };
         let mut worker = worker(Config::default());
         for (generation, sequence) in &kept {
-            let task = TaskId(named(*generation, *sequence));
-            assert!(worker.handle_kept(now, task, goes_on(crate::wire::OnDisconnect::Keep)));
+            let task = TaskId(call_id(*generation, *sequence));
+            assert!(worker.handle_kept(now, task, kept_task_start(crate::wire::OnDisconnect::Keep)));
         }
         worker.handle_session(now, LinkNumber(1), boot("a"));
         worker.handle_frame(now, LinkNumber(1), Lane::Control, &attach()).unwrap();
         let mut begun = std::collections::BTreeSet::new();
-        for (generation, sequence, stamped) in asked {
+        for (generation, sequence, worker_generation) in starts {
             let Message::Call(mut start) = Message::from_frame(&call(sequence, 1, start())).unwrap() else { panic!() };
-            start.id = named(generation, sequence);
-            start.generation = Generation::from_u64(stamped);
+            start.id = call_id(generation, sequence);
+            start.generation = Generation::from_u64(worker_generation);
             worker.handle_frame(now, LinkNumber(1), Lane::Request, &Message::from(start).to_frame()).unwrap();
             if began(&mut worker) {
                 assert!(!kept.contains(&(generation, sequence)));
                 assert!(begun.insert((generation, sequence)));
-                assert_eq!(stamped, 1);
+                assert_eq!(worker_generation, 1);
             }
         }
         assert_eq!(worker.running_tasks(), kept.len() + begun.len());

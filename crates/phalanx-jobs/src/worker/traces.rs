@@ -19,13 +19,13 @@ pub(super) struct Traces {
 
 impl Traces {
     /// Assigns the current frame's trace context, if it has one, to the call that the frame started.
-    pub(super) fn note(&mut self, call: &CallId) {
+    pub(super) fn record(&mut self, call: &CallId) {
         if let Some(trace) = self.arriving {
             self.running.insert(call.clone(), trace);
         }
     }
 
-    pub(super) fn of(&self, call: &CallId) -> Option<TraceParent> {
+    pub(super) fn get(&self, call: &CallId) -> Option<TraceParent> {
         if self.running.is_empty() { None } else { self.running.get(call).copied() }
     }
 
@@ -58,7 +58,7 @@ impl WorkerCore {
     /// that started it.
     #[must_use]
     pub fn trace_of(&self, call: &CallId) -> Option<TraceParent> {
-        self.traces.of(call)
+        self.traces.get(call)
     }
 
     /// Replaces the trace context of a traced call or task with its own span, which becomes the parent of its

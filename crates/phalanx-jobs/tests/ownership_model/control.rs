@@ -5,26 +5,26 @@ use std::sync::LazyLock;
 
 use phalanx_base::AddressList;
 use phalanx_jobs::wire::EventBody;
-use phalanx_jobs::{Acting, Holding, Received, Stage as GivingStage, Step, Steward};
+use phalanx_jobs::{Acting, Holding, Received, Stage as HandoverStage, Step, Steward};
 
-use crate::network::{Admitted, Command, Event, Session, Stage, ToControl, ToWorker, Word};
-use crate::promises::Breach;
-use crate::rules::Mistake;
-use crate::turn::Turn;
-use crate::world::{Claim, ClaimOf, Control, Node, small};
+use crate::network::{Admitted, Command, Event, PeerMessage, Session, Stage, ToControl, ToWorker};
+use crate::properties::Violation;
+use crate::rules::Mutant;
+use crate::transition::Transition;
+use crate::world::{AttachRequest, Claim, Control, Node, to_u8};
 
-impl Turn<'_> {
+impl Transition<'_> {
     /// Handles a new link to the worker, which replaces any earlier link.
     pub(crate) fn handle_link(&mut self, node: Node, link: u8) {
         let generation = self.world.worker.generation;
         if self.control(node).link.is_some() {
-            self.lose(node);
+            self.lose_at_control(node);
         }
         let control = self.control(node);
         if control.generation != generation {
             control.last_fence = 0;
             control.offer = None;
-            control.follow_anew(generation);
+            control.reset_progress(generation);
         }
         control.session = Session::default();
         control.link = Some(link);
@@ -34,11 +34,11 @@ impl Turn<'_> {
     }
 
     /// Handles the loss of a control node's link to the worker.
-    pub(crate) fn lose(&mut self, node: Node) {
+    pub(crate) fn lose_at_control(&mut self, node: Node) {
         let control = self.control(node);
         control.session = Session::default();
         control.lose_events();
-        if control.claim != Claim::SentOn {
+        if control.claim != Claim::Redirected {
             control.claim = Claim::None;
         }
         control.link = None;
@@ -48,7 +48,7 @@ impl Turn<'_> {
     /// Closes the link from the control node's end.
     pub(crate) fn close_at_control(&mut self, node: Node) {
         let link = self.control(node).link;
-        self.lose(node);
+        self.lose_at_control(node);
         if let Some(link) = link {
             self.cut(link);
         }
@@ -62,14 +62,14 @@ impl Turn<'_> {
             Step::Wait | Step::Give => {}
             Step::Claim => self.attach(node),
             Step::Redirect => {
-                self.control(node).claim = Claim::SentOn;
-                self.say_to_worker(node, ToWorker::Redirect(acting));
+                self.control(node).claim = Claim::Redirected;
+                self.send_on_link(node, ToWorker::Redirect(acting));
             }
             Step::Keep => self.keep(node),
         }
     }
 
-    pub(crate) fn say_to_worker(&mut self, node: Node, frame: ToWorker) {
+    pub(crate) fn send_on_link(&mut self, node: Node, frame: ToWorker) {
         if let Some(link) = self.control(node).link {
             self.send_to_worker(link, frame);
         }
@@ -79,13 +79,13 @@ impl Turn<'_> {
         let control = self.control(node);
         control.claim = Claim::Attaching { refused: false };
         control.session.stage = Stage::Opening;
-        let claim = ClaimOf {
+        let claim = AttachRequest {
             roster: control.roster(),
             last_fence: control.last_fence,
             sees_down: control.refused_for.filter(|_| control.sees_other_down),
             token: control.offer.map(|offer| offer.token),
         };
-        self.say_to_worker(node, ToWorker::Attach(claim));
+        self.send_on_link(node, ToWorker::Attach(claim));
     }
 
     /// Handles a frame that a control node received on the control lane.
@@ -94,45 +94,45 @@ impl Turn<'_> {
             ToControl::Attached { fence, acked } if self.control(node).fence().is_none() => {
                 self.handle_attached(node, fence, acked);
             }
-            ToControl::Attached { .. } => self.break_off_at_control(node),
+            ToControl::Attached { .. } => self.reject_at_control(node),
             ToControl::Nack { present, fence } => self.handle_nack(node, present, fence),
             ToControl::StandDown { fence } => match self.control(node).session.admit(fence) {
                 Admitted::Yes => self.stand_down(node),
                 Admitted::Late => {}
-                Admitted::Violation => self.break_off_at_control(node),
+                Admitted::Violation => self.reject_at_control(node),
             },
         }
     }
 
-    fn break_off_at_control(&mut self, node: Node) {
-        self.note_break_off();
+    fn reject_at_control(&mut self, node: Node) {
+        self.note_rejection();
         self.close_at_control(node);
     }
 
     fn handle_attached(&mut self, node: Node, fence: u8, acked: u8) {
         let known = self.control(node).last_fence;
-        let is_believed = fence > known || (fence == known && self.rules.has(Mistake::EqualFenceBelieved));
-        if !is_believed {
-            return self.break_off_at_control(node);
+        let is_accepted = fence > known || (fence == known && self.rules.has(Mutant::EqualFenceAccepted));
+        if !is_accepted {
+            return self.reject_at_control(node);
         }
         if fence <= known {
-            self.breach(Breach::FenceNotAbove);
+            self.record_violation(Violation::FenceNotAbove);
         }
         let control = self.control(node);
         control.offer = None;
         control.session.grant(fence);
         control.last_fence = fence;
         control.claim = Claim::Active(fence);
-        (control.refused_for, control.is_resting) = (None, false);
+        (control.refused_for, control.is_backing_off) = (None, false);
         self.follow_plan(node);
-        let followed = &mut self.control(node).followed;
+        let followed = &mut self.control(node).progress;
         followed.cursor.resume(acked.into());
-        let handled = small(followed.cursor.handled());
+        let handled = to_u8(followed.cursor.handled());
         if handled > acked {
-            self.say_to_worker(node, ToWorker::Ack { fence, through: handled });
+            self.send_on_link(node, ToWorker::Ack { fence, through: handled });
         }
         let roster = self.control(node).roster();
-        self.say_to_worker(node, ToWorker::Beat { fence, roster });
+        self.send_on_link(node, ToWorker::Heartbeat { fence, roster });
     }
 
     /// Handles a refused claim. The worker has another live owner, so ask that owner for a handover unless it
@@ -147,7 +147,7 @@ impl Turn<'_> {
             control.offer = None;
             let generation = control.generation;
             if present != node && !control.sees_other_down {
-                self.say(Word::Wanted { to: present, generation });
+                self.send_to_peer(PeerMessage::Wanted { to: present, generation });
             }
         }
         let control = self.control(node);
@@ -157,11 +157,11 @@ impl Turn<'_> {
 
     fn stand_down(&mut self, node: Node) {
         let control = self.control(node);
-        let given = matches!(control.claim, Claim::Giving(..));
-        control.claim = Claim::SentOn;
+        let given = matches!(control.claim, Claim::HandingOver(..));
+        control.claim = Claim::Redirected;
         control.session.retire();
         if given {
-            control.follow_anew(control.generation);
+            control.reset_progress(control.generation);
         } else {
             control.lose_events();
         }
@@ -175,11 +175,11 @@ impl Turn<'_> {
     }
 
     /// Sends a heartbeat under the fence that the control node believes it holds.
-    pub(crate) fn beat(&mut self, node: Node) {
+    pub(crate) fn send_heartbeat(&mut self, node: Node) {
         let control = self.control(node);
         if let Some(fence) = control.fence() {
             let roster = control.roster();
-            self.say_to_worker(node, ToWorker::Beat { fence, roster });
+            self.send_on_link(node, ToWorker::Heartbeat { fence, roster });
         }
     }
 
@@ -198,11 +198,11 @@ impl Turn<'_> {
         match control.session.admit(event.fence) {
             Admitted::Yes => {}
             Admitted::Late => return,
-            Admitted::Violation => return self.break_off_at_control(node),
+            Admitted::Violation => return self.reject_at_control(node),
         }
         let body = EventBody::Emitted(Default::default());
-        match control.followed.cursor.receive(event.sequence.into(), &body) {
-            Received::Missing => return self.break_off_at_control(node),
+        match control.progress.cursor.receive(event.sequence.into(), &body) {
+            Received::Missing => return self.reject_at_control(node),
             Received::Repeat => return,
             Received::Next => {}
         }
@@ -214,12 +214,12 @@ impl Turn<'_> {
     /// Passes the received, unhandled events to the event handler, unless it is busy.
     pub(crate) fn dispatch(&mut self, node: Node) {
         let control = self.control(node);
-        let (first, last) = (control.followed.cursor.handled() + 1, control.followed.cursor.received());
-        if control.followed.in_hand.is_some() || first > last {
+        let (first, last) = (control.progress.cursor.handled() + 1, control.progress.cursor.received());
+        if control.progress.handling.is_some() || first > last {
             return;
         }
-        let (first, last) = (small(first), small(last));
-        control.followed.in_hand = Some(last);
+        let (first, last) = (to_u8(first), to_u8(last));
+        control.progress.handling = Some(last);
         let (generation, fence) = (control.generation, control.fence());
         self.note_dispatch(generation, fence, first, last);
     }
@@ -227,9 +227,9 @@ impl Turn<'_> {
     /// Handles the return of the event handler.
     pub(crate) fn handle_handled(&mut self, node: Node) {
         let control = self.control(node);
-        let Some(through) = control.followed.in_hand.take() else { return };
-        if u64::from(through) > control.followed.cursor.handled() {
-            control.followed.cursor.handle(through.into());
+        let Some(through) = control.progress.handling.take() else { return };
+        if u64::from(through) > control.progress.cursor.handled() {
+            control.progress.cursor.handle(through.into());
         }
         let (serves, fence, generation) = (control.serves_events(), control.fence(), control.generation);
         if generation == self.world.worker.generation {
@@ -239,7 +239,7 @@ impl Turn<'_> {
             self.dispatch(node);
         }
         if let Some(fence) = fence {
-            self.say_to_worker(node, ToWorker::Ack { fence, through });
+            self.send_on_link(node, ToWorker::Ack { fence, through });
             self.offer_when_quiet(node);
         }
     }
@@ -250,7 +250,7 @@ impl Turn<'_> {
         let boot = control.boot;
         *control = Control { up: false, ..Control::started(boot, control.knows_change) };
         self.world.history.note_crash();
-        self.world.words.retain(|word| word.to() != node);
+        self.world.peer_messages.retain(|message| message.to() != node);
         for link in self.world.links.iter_mut().filter(|link| link.control == node) {
             link.cut();
         }
@@ -266,20 +266,20 @@ impl Turn<'_> {
 
 impl Control {
     /// Resets the event progress, for a new boot of the worker or after a handover.
-    fn follow_anew(&mut self, generation: u8) {
+    fn reset_progress(&mut self, generation: u8) {
         self.generation = generation;
-        self.followed = Default::default();
+        self.progress = Default::default();
     }
 
     fn lose_events(&mut self) {
-        self.followed.cursor.lose(self.followed.in_hand.map(u64::from));
+        self.progress.cursor.lose(self.progress.handling.map(u64::from));
     }
 
     fn serves_events(&self) -> bool {
         match &self.claim {
             Claim::Active(_) => true,
-            Claim::Giving(_, giving) => giving.stage() == GivingStage::Calling,
-            Claim::None | Claim::SentOn | Claim::Attaching { .. } => false,
+            Claim::HandingOver(_, giving) => giving.stage() == HandoverStage::Calling,
+            Claim::None | Claim::Redirected | Claim::Attaching { .. } => false,
         }
     }
 
@@ -289,12 +289,12 @@ impl Control {
         }
         match &self.claim {
             Claim::None => Holding::Link,
-            Claim::SentOn => Holding::Redirected,
+            Claim::Redirected => Holding::Redirected,
             Claim::Attaching { .. } => Holding::Claiming,
             Claim::Active(_) => Holding::Active,
-            Claim::Giving(_, giving) if giving.stage() == GivingStage::Offered => Holding::Offered,
-            Claim::Giving(_, giving) if giving.to() == acting.id() => Holding::Giving,
-            Claim::Giving(..) => Holding::GivingAstray,
+            Claim::HandingOver(_, giving) if giving.stage() == HandoverStage::Offered => Holding::Offered,
+            Claim::HandingOver(_, giving) if giving.to() == acting.id() => Holding::Giving,
+            Claim::HandingOver(..) => Holding::GivingAstray,
         }
     }
 }

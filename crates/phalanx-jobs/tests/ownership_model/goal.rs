@@ -25,25 +25,25 @@ pub(crate) struct Reached {
     /// The number of states from which no goal state is reachable.
     pub(crate) stuck: usize,
     /// The shortest sequence of actions that leads to a stuck state.
-    pub(crate) way: Vec<Action>,
+    pub(crate) path: Vec<Action>,
 }
 
 /// Returns whether the acting owner serves the worker, all events are acknowledged, and no other node
 /// believes it is the owner.
 fn is_goal(world: &World, rules: &Rules) -> bool {
-    let Some(node) = world.acting_in_truth(rules) else { return true };
+    let Some(node) = world.actual_acting(rules) else { return true };
     let control = world.control(node);
     let (Claim::Active(fence), Some(link)) = (&control.claim, control.link) else { return false };
-    let is_present = world.worker.present() == Some((node, control.boot, link, *fence));
+    let is_current = world.worker.current_owner() == Some((node, control.boot, link, *fence));
     let session = world.link(link).filter(|link| link.is_alive).and_then(|link| link.session);
-    let is_carried = session.is_some_and(|session| session.stage == Stage::Granted(*fence));
+    let has_session = session.is_some_and(|session| session.stage == Stage::Granted(*fence));
     let is_alone = world.control(node.other()).fence().is_none();
-    is_present && is_carried && is_alone && world.worker.acked == rules.events
+    is_current && has_session && is_alone && world.worker.acked == rules.events
 }
 
 /// Returns whether an action is a fault or a restart. The cluster must reach the goal without restarting a
 /// crashed node.
-fn costs(action: Action) -> bool {
+fn is_fault_or_restart(action: Action) -> bool {
     matches!(action, Action::Fault(_) | Action::Restart(_))
 }
 
@@ -78,7 +78,7 @@ impl Graph {
                 for action in actions.drain(..) {
                     let Some(next) = model.next_state(&world, action) else { continue };
                     let to = graph.visit(model, next, Some((from, action)), &mut frontier);
-                    if !costs(action) {
+                    if !is_fault_or_restart(action) {
                         graph.steps.push((to, from));
                     }
                 }
@@ -111,42 +111,45 @@ impl Graph {
     }
 
     /// Returns for each state whether it can reach a goal state.
-    fn saved(&mut self) -> Vec<bool> {
+    fn can_reach_goal(&mut self) -> Vec<bool> {
         self.steps.sort_unstable();
-        let mut saved = vec![false; self.parents.len()];
+        let mut can_reach_goal = vec![false; self.parents.len()];
         let mut frontier = self.goals.clone();
         while let Some(state) = frontier.pop() {
-            if std::mem::replace(&mut saved[state as usize], true) {
+            if std::mem::replace(&mut can_reach_goal[state as usize], true) {
                 continue;
             }
             let first = self.steps.partition_point(|(to, _)| *to < state);
             let into = self.steps[first..].iter().take_while(|(to, _)| *to == state);
-            frontier.extend(into.map(|(_, from)| *from).filter(|from| !saved[*from as usize]));
+            frontier.extend(into.map(|(_, from)| *from).filter(|from| !can_reach_goal[*from as usize]));
         }
-        saved
+        can_reach_goal
     }
 
-    fn way_to(&self, mut state: u32) -> Vec<Action> {
-        let mut way = Vec::new();
+    fn path_to(&self, mut state: u32) -> Vec<Action> {
+        let mut path = Vec::new();
         while let Some((parent, action)) = self.parents[state as usize] {
-            way.push(action);
+            path.push(action);
             state = parent;
         }
-        way.reverse();
-        way
+        path.reverse();
+        path
     }
 }
 
 /// Explores every state and finds those that cannot reach the goal.
 pub(crate) fn reach(model: &Ownership) -> Reached {
     let mut graph = Graph::explore(model);
-    let saved = graph.saved();
+    let reaches_goal = graph.can_reach_goal();
     // States are numbered in breadth-first order, so the first stuck state has the shortest path.
-    let first_stuck = saved.iter().position(|saved| !saved).and_then(|state| u32::try_from(state).ok());
+    let first_stuck = reaches_goal
+        .iter()
+        .position(|reaches_goal| !reaches_goal)
+        .and_then(|state| u32::try_from(state).ok());
     Reached {
-        states: saved.len(),
+        states: reaches_goal.len(),
         goals: graph.goals.len(),
-        stuck: saved.iter().filter(|saved| !**saved).count(),
-        way: first_stuck.map(|state| graph.way_to(state)).unwrap_or_default(),
+        stuck: reaches_goal.iter().filter(|reaches_goal| !**reaches_goal).count(),
+        path: first_stuck.map(|state| graph.path_to(state)).unwrap_or_default(),
     }
 }

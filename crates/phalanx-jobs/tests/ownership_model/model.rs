@@ -3,11 +3,11 @@
 
 use stateright::{Model, Property};
 
-use crate::network::{Lane, Word};
-use crate::options::Options;
-use crate::promises;
+use crate::enabled_actions::EnabledActions;
+use crate::network::{Lane, PeerMessage};
+use crate::properties;
 use crate::rules::Rules;
-use crate::turn::Turn;
+use crate::transition::Transition;
 use crate::world::{Node, World};
 
 /// One step of the model.
@@ -16,34 +16,34 @@ pub(crate) enum Action {
     /// The worker connects to a control node.
     Dial(Node),
     /// The worker tries to connect to a control node that is down.
-    DialInVain(Node),
+    DialFails(Node),
     /// The first frame on a lane of a link is delivered.
     Deliver(u8, Lane),
     /// The worker detects that a link is lost.
-    WorkerLearns(u8),
+    WorkerDetectsLoss(u8),
     /// A control node detects that its link is lost.
-    ControlLearns(Node),
-    Hear(Word),
+    ControlDetectsLoss(Node),
+    Receive(PeerMessage),
     /// A control node's event handler returns.
     Handled(Node),
     /// The owner sends a heartbeat with its roster version.
-    Beat(Node),
+    Heartbeat(Node),
     Command(Node),
 
     /// The backoff after a refused claim expires.
     Retry(Node),
     /// The rate limit allows a handover to start. The flag is false if the receiver's request has expired.
-    StartGiving(Node, bool),
+    StartHandover(Node, bool),
     /// A step of the handover times out.
-    GiveUp(Node),
+    HandoverTimeout(Node),
     /// The backoff after a failed handover expires.
-    Rested(Node),
+    BackoffEnds(Node),
     /// The offer that a control node holds expires.
     OfferEnds(Node),
     /// A control node's heartbeat timeout for the worker expires.
-    ControlHearsNothing(Node),
+    ControlTimesOut(Node),
     /// The worker's heartbeat timeout for its current owner expires.
-    WorkerHearsNothing,
+    WorkerTimesOut,
     /// The time for which a former owner's link stays open for replies expires.
     LingerEnds(u8),
     /// The period in which the current owner is protected from rival claims ends.
@@ -64,8 +64,8 @@ pub(crate) enum Action {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fault {
     Cut(u8),
-    Lose(Word),
-    Duplicate(Word),
+    Lose(PeerMessage),
+    Duplicate(PeerMessage),
     /// The first frame on a lane is delivered and also stays queued, so it arrives twice.
     Repeat(u8, Lane),
     /// The second frame on a lane is delivered before the first.
@@ -82,7 +82,7 @@ pub(crate) enum Fault {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Timer {
     Retry(Node),
-    GiveUp(Node),
+    HandoverTimeout(Node),
     OfferEnds(Node),
     LingerEnds(u8),
 }
@@ -102,52 +102,52 @@ impl Model for Ownership {
     }
 
     fn actions(&self, world: &World, actions: &mut Vec<Action>) {
-        Options { rules: &self.rules, world, actions }.list();
+        EnabledActions { rules: &self.rules, world, actions }.list();
     }
 
     fn next_state(&self, world: &World, action: Action) -> Option<World> {
-        let mut turn = Turn { rules: &self.rules, world: world.clone() };
-        turn.take(action);
-        Some(turn.world)
+        let mut transition = Transition { rules: &self.rules, world: world.clone() };
+        transition.take(action);
+        Some(transition.world)
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        promises::properties()
+        properties::properties()
     }
 }
 
-impl Turn<'_> {
+impl Transition<'_> {
     fn take(&mut self, action: Action) {
         match action {
             Action::Dial(node) => self.connect(node),
-            Action::DialInVain(_) => self.world.worker.redirected = None,
+            Action::DialFails(_) => self.world.worker.redirected = None,
             Action::Deliver(link, lane) => self.deliver(link, lane, 0, false),
-            Action::WorkerLearns(link) => self.lose_at_worker(link),
-            Action::ControlLearns(node) => self.lose(node),
-            Action::Hear(word) => {
-                self.world.words.remove(&word);
-                self.handle_word(word);
+            Action::WorkerDetectsLoss(link) => self.lose_at_worker(link),
+            Action::ControlDetectsLoss(node) => self.lose_at_control(node),
+            Action::Receive(message) => {
+                self.world.peer_messages.remove(&message);
+                self.handle_peer_message(message);
             }
             Action::Handled(node) => self.handle_handled(node),
-            Action::Beat(node) => self.beat(node),
+            Action::Heartbeat(node) => self.send_heartbeat(node),
             Action::Command(node) => {
                 self.world.budget.commands -= 1;
                 self.command(node);
             }
             Action::Retry(node) => self.retry(node),
-            Action::StartGiving(node, remembers) => self.start_giving(node, remembers),
-            Action::GiveUp(node) => self.give_up_giving(node),
-            Action::Rested(node) => self.control(node).is_resting = false,
+            Action::StartHandover(node, remembers) => self.start_handover(node, remembers),
+            Action::HandoverTimeout(node) => self.abort_handover(node),
+            Action::BackoffEnds(node) => self.control(node).is_backing_off = false,
             Action::OfferEnds(node) => self.control(node).offer = None,
-            Action::ControlHearsNothing(node) => self.close_at_control(node),
-            Action::WorkerHearsNothing => {
-                if let Some((_, _, link, _)) = self.world.worker.present() {
+            Action::ControlTimesOut(node) => self.close_at_control(node),
+            Action::WorkerTimesOut => {
+                if let Some((_, _, link, _)) = self.world.worker.current_owner() {
                     self.close_at_worker(link);
                 }
             }
             Action::LingerEnds(link) => self.close_at_worker(link),
             Action::Settled => {
-                self.world.worker.safe_times += 1;
+                self.world.worker.hold_periods += 1;
                 self.world.worker.is_settled = true;
             }
             Action::LearnChange(node) => {
@@ -157,7 +157,7 @@ impl Turn<'_> {
             Action::Detect(node) => self.see(node, true),
             Action::SeeUp(node) => self.see(node, false),
             Action::Restart(node) => self.restart(node),
-            Action::Fault(fault) => self.suffer(fault),
+            Action::Fault(fault) => self.inject(fault),
         }
     }
 
@@ -166,13 +166,13 @@ impl Turn<'_> {
         self.follow_plan(node);
     }
 
-    fn suffer(&mut self, fault: Fault) {
+    fn inject(&mut self, fault: Fault) {
         let budget = &mut self.world.budget;
         let left = match fault {
             Fault::Cut(_) => &mut budget.cuts,
             Fault::Lose(_) => &mut budget.losses,
             Fault::Duplicate(_) => &mut budget.duplicates,
-            Fault::Repeat(..) | Fault::Overtake(..) => &mut budget.disorders,
+            Fault::Repeat(..) | Fault::Overtake(..) => &mut budget.reorderings,
             Fault::Crash(_) => &mut budget.crashes,
             Fault::RestartWorker => &mut budget.restarts,
             Fault::Suspect(_) => &mut budget.suspicions,
@@ -182,8 +182,8 @@ impl Turn<'_> {
         *left -= 1;
         match fault {
             Fault::Cut(link) => self.cut(link),
-            Fault::Lose(word) => drop(self.world.words.remove(&word)),
-            Fault::Duplicate(word) => self.handle_word(word),
+            Fault::Lose(message) => drop(self.world.peer_messages.remove(&message)),
+            Fault::Duplicate(message) => self.handle_peer_message(message),
             Fault::Repeat(link, lane) => self.deliver(link, lane, 0, true),
             Fault::Overtake(link, lane) => self.deliver(link, lane, 1, false),
             Fault::Crash(node) => self.crash(node),
@@ -194,7 +194,7 @@ impl Turn<'_> {
                 self.follow_plan(node);
             }
             Fault::Early(Timer::Retry(node)) => self.retry(node),
-            Fault::Early(Timer::GiveUp(node)) => self.give_up_giving(node),
+            Fault::Early(Timer::HandoverTimeout(node)) => self.abort_handover(node),
             Fault::Early(Timer::OfferEnds(node)) => self.control(node).offer = None,
             Fault::Early(Timer::LingerEnds(link)) => self.close_at_worker(link),
         }
@@ -207,7 +207,7 @@ impl Turn<'_> {
         }
         let Some(link) = self.link(number) else { return };
         let node = link.control;
-        let is_heard = |turn: &Self| turn.world.control(node).link == Some(number);
+        let is_current_link = |transition: &Self| transition.world.control(node).link == Some(number);
         match lane {
             Lane::ToWorker => {
                 let frame = take(&mut link.to_worker, at, stays);
@@ -219,13 +219,13 @@ impl Turn<'_> {
             }
             Lane::ToControl => {
                 let frame = take(&mut link.to_control, at, stays);
-                if is_heard(self) {
+                if is_current_link(self) {
                     self.handle_at_control(node, frame);
                 }
             }
             Lane::Events => {
                 let event = take(&mut link.events, at, stays);
-                if is_heard(self) {
+                if is_current_link(self) {
                     self.handle_event(node, event);
                 }
             }

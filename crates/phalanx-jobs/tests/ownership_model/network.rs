@@ -1,7 +1,7 @@
 //! The messages in flight: frames on the lanes of a link, which are ordered within a lane, and messages
 //! between control nodes, which are unordered.
 
-use crate::world::{ClaimOf, Node, Offer};
+use crate::world::{AttachRequest, Node, Offer};
 
 /// The fence state of one end of a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
@@ -53,9 +53,9 @@ impl Session {
 /// A frame to the worker, on the control lane.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum ToWorker {
-    Attach(ClaimOf),
+    Attach(AttachRequest),
     Redirect(Node),
-    Beat { fence: u8, roster: u8 },
+    Heartbeat { fence: u8, roster: u8 },
     Ack { fence: u8, through: u8 },
 }
 
@@ -155,16 +155,18 @@ impl Link {
 /// A handover message between the control nodes. Identical messages in flight are merged, which is equivalent
 /// to losing the second one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum Word {
+pub(crate) enum PeerMessage {
     Wanted { to: Node, generation: u8 },
     Offer { to: Node, offer: Offer },
     Declined { to: Node, fence: u8, number: u8 },
 }
 
-impl Word {
+impl PeerMessage {
     pub(crate) fn to(self) -> Node {
         match self {
-            Word::Wanted { to, .. } | Word::Offer { to, .. } | Word::Declined { to, .. } => to,
+            PeerMessage::Wanted { to, .. }
+            | PeerMessage::Offer { to, .. }
+            | PeerMessage::Declined { to, .. } => to,
         }
     }
 }

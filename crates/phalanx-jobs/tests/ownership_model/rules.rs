@@ -12,7 +12,7 @@ pub(crate) struct Budget {
     /// Duplicated messages between control nodes.
     pub(crate) duplicates: u8,
     /// Duplicated or reordered frames of a session. A real stream never does this.
-    pub(crate) disorders: u8,
+    pub(crate) reorderings: u8,
     /// Control node crashes. The node loses all state and may or may not restart.
     pub(crate) crashes: u8,
     /// Worker restarts, in which the worker loses all state.
@@ -29,7 +29,7 @@ pub(crate) struct Budget {
 
 /// A bug injected into the code around the cores, to prove that the checker would find it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Mistake {
+pub(crate) enum Mutant {
     /// The worker checks the token's fence and receiver, but not its cursors.
     CursorsIgnored,
     /// The owner makes an offer while a handler is still processing events.
@@ -46,7 +46,7 @@ pub(crate) enum Mistake {
     /// The worker forgets which fences it has issued when it loses its owner.
     FencesForgotten,
     /// A control node accepts a grant whose fence equals the last fence that it knows.
-    EqualFenceBelieved,
+    EqualFenceAccepted,
     /// The worker accepts acknowledgements under an outdated fence.
     LateAcknowledgementsTaken,
     /// A control node does not retry a refused claim.
@@ -61,15 +61,15 @@ pub(crate) struct Rules {
     pub(crate) owner: Node,
     /// The number of events that each boot of the worker emits.
     pub(crate) events: u8,
-    pub(crate) mistake: Option<Mistake>,
+    pub(crate) mutant: Option<Mutant>,
 }
 
 impl Rules {
     pub(crate) fn new(budget: Budget) -> Self {
-        Self { budget, owner: Node::A, events: 2, mistake: None }
+        Self { budget, owner: Node::A, events: 2, mutant: None }
     }
 
-    pub(crate) fn has(&self, mistake: Mistake) -> bool {
-        self.mistake == Some(mistake)
+    pub(crate) fn has(&self, mutant: Mutant) -> bool {
+        self.mutant == Some(mutant)
     }
 }

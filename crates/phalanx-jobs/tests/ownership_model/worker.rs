@@ -6,12 +6,12 @@ use phalanx_jobs::wire::Attach;
 use phalanx_jobs::{LinkNumber, Verdict};
 
 use crate::network::{Admitted, Command, Event, ToControl, ToWorker};
-use crate::promises::Breach;
-use crate::rules::Mistake;
-use crate::turn::{Turn, after_safe_times};
-use crate::world::{ClaimOf, Node, Token, Worker, number};
+use crate::properties::Violation;
+use crate::rules::Mutant;
+use crate::transition::{Transition, after_hold_periods};
+use crate::world::{AttachRequest, Node, Token, Worker, fence_number};
 
-impl Turn<'_> {
+impl Transition<'_> {
     /// Handles a frame that the worker received on the control lane of a link.
     pub(crate) fn handle_at_worker(&mut self, link: u8, frame: ToWorker) {
         match frame {
@@ -22,7 +22,7 @@ impl Turn<'_> {
                     self.world.worker.redirected = Some(owner);
                 }
             }
-            ToWorker::Beat { fence, roster } => match self.admit(link, fence) {
+            ToWorker::Heartbeat { fence, roster } => match self.admit(link, fence) {
                 Admitted::Yes => {
                     self.note_effect(link, fence);
                     let arbiter = &mut self.world.worker.arbiter;
@@ -31,19 +31,19 @@ impl Turn<'_> {
                     self.pump_events();
                 }
                 Admitted::Late => {}
-                Admitted::Violation => self.break_off(link),
+                Admitted::Violation => self.reject_at_worker(link),
             },
             ToWorker::Ack { fence, through } => match self.admit(link, fence) {
                 Admitted::Yes => {
                     self.note_effect(link, fence);
                     self.handle_ack(through);
                 }
-                Admitted::Late if self.rules.has(Mistake::LateAcknowledgementsTaken) => {
+                Admitted::Late if self.rules.has(Mutant::LateAcknowledgementsTaken) => {
                     self.note_effect(link, fence);
                     self.handle_ack(through);
                 }
                 Admitted::Late => {}
-                Admitted::Violation => self.break_off(link),
+                Admitted::Violation => self.reject_at_worker(link),
             },
         }
     }
@@ -57,21 +57,21 @@ impl Turn<'_> {
         session.map_or(Admitted::Late, |session| session.admit(fence))
     }
 
-    fn break_off(&mut self, link: u8) {
-        self.note_break_off();
+    fn reject_at_worker(&mut self, link: u8) {
+        self.note_rejection();
         self.close_at_worker(link);
     }
 
     /// Checks that a frame that takes effect came from the current owner under the current fence.
     fn note_effect(&mut self, link: u8, fence: u8) {
         let node = self.world.link(link).map(|link| link.control);
-        let is_present = self
+        let is_current = self
             .world
             .worker
-            .present()
-            .is_some_and(|(owner, _, _, present)| Some(owner) == node && present == fence);
-        if !is_present {
-            self.breach(Breach::FormerOwnerHeard);
+            .current_owner()
+            .is_some_and(|(owner, _, _, current)| Some(owner) == node && current == fence);
+        if !is_current {
+            self.record_violation(Violation::FormerOwnerAccepted);
         }
     }
 
@@ -80,16 +80,16 @@ impl Turn<'_> {
         worker.acked = worker.acked.max(through);
         worker.sent = worker.sent.max(worker.acked);
         if self.world.worker.acked > self.world.history.handled {
-            self.breach(Breach::UnhandledAcknowledged);
+            self.record_violation(Violation::UnhandledAcknowledged);
         }
     }
 
-    fn handle_attach(&mut self, link: u8, claim: ClaimOf) {
+    fn handle_attach(&mut self, link: u8, claim: AttachRequest) {
         let Some(node) = self.world.link(link).map(|link| link.control) else { return };
-        let is_given = self.is_given_to(node, &claim);
-        let former = self.world.worker.present();
+        let is_given = self.has_valid_token(node, &claim);
+        let former = self.world.worker.current_owner();
         let worker = &mut self.world.worker;
-        let now = after_safe_times(worker.safe_times);
+        let now = after_hold_periods(worker.hold_periods);
         let boot = self.world.links.iter().find(|known| known.number == link).map_or(0, |link| link.boot);
         let verdict = worker.arbiter.handle_attach(
             now,
@@ -101,19 +101,19 @@ impl Turn<'_> {
         match verdict {
             Verdict::Refused { present, fence } => {
                 worker.refused.insert(link, claim);
-                let nack = ToControl::Nack { present: Node::of(&present), fence: number(fence) };
+                let nack = ToControl::Nack { present: Node::of(&present), fence: fence_number(fence) };
                 self.send_to_control(link, nack);
             }
             Verdict::Granted { fence, .. } => {
-                self.note_grant(node, former, &claim, number(fence), is_given);
-                self.grant(link, former.map(|(_, _, link, fence)| (link, fence)), number(fence));
+                self.note_grant(node, former, &claim, fence_number(fence), is_given);
+                self.grant(link, former.map(|(_, _, link, fence)| (link, fence)), fence_number(fence));
             }
         }
     }
 
     fn grant(&mut self, link: u8, former: Option<(u8, u8)>, fence: u8) {
         if let Some((former, former_fence)) = former.filter(|(former, _)| *former != link) {
-            if !self.rules.has(Mistake::StandDownNotSent) {
+            if !self.rules.has(Mutant::StandDownNotSent) {
                 self.send_to_control(former, ToControl::StandDown { fence: former_fence });
             }
             if let Some(session) = self.link(former).and_then(|link| link.session.as_mut()) {
@@ -134,12 +134,12 @@ impl Turn<'_> {
 
     /// Returns whether the claim has a valid handover token: the current owner issued it to this receiver,
     /// and all the owner's acknowledgements have arrived.
-    fn is_given_to(&self, receiver: Node, claim: &ClaimOf) -> bool {
-        let (Some(token), Some((_, _, _, fence))) = (claim.token, self.world.worker.present()) else {
+    fn has_valid_token(&self, receiver: Node, claim: &AttachRequest) -> bool {
+        let (Some(token), Some((_, _, _, fence))) = (claim.token, self.world.worker.current_owner()) else {
             return false;
         };
         let Worker { generation, acked, .. } = self.world.worker;
-        let cursor = if self.rules.has(Mistake::CursorsIgnored) { token.cursor } else { acked };
+        let cursor = if self.rules.has(Mutant::CursorsIgnored) { token.cursor } else { acked };
         token == Token { generation, fence, receiver, cursor }
     }
 
@@ -148,18 +148,18 @@ impl Turn<'_> {
         let worker = &self.world.worker;
         let holds = worker.arbiter.holds(LinkNumber(link.into()), Fence(command.fence.into()));
         let runs =
-            command.generation == worker.generation && (holds || self.rules.has(Mistake::FormerOwnerObeyed));
+            command.generation == worker.generation && (holds || self.rules.has(Mutant::FormerOwnerObeyed));
         let node = self.world.link(link).map(|link| link.control);
-        let is_present = worker.present().is_some_and(|(owner, boot, _, fence)| {
+        let is_current = worker.current_owner().is_some_and(|(owner, boot, _, fence)| {
             (Some(owner), boot, fence) == (node, command.boot, command.fence)
         });
-        if runs && !is_present {
-            self.breach(Breach::FormerOwnerObeyed);
+        if runs && !is_current {
+            self.record_violation(Violation::FormerOwnerObeyed);
         }
     }
 
     fn pump_events(&mut self) {
-        let Some((_, _, link, fence)) = self.world.worker.present() else { return };
+        let Some((_, _, link, fence)) = self.world.worker.current_owner() else { return };
         let first = self.world.worker.sent + 1;
         let last = self.rules.events;
         self.world.worker.sent = last.max(self.world.worker.sent);
@@ -193,7 +193,7 @@ impl Turn<'_> {
         }
         worker.is_settled = false;
         self.world.history.is_graceful = false;
-        if self.rules.has(Mistake::FencesForgotten) {
+        if self.rules.has(Mutant::FencesForgotten) {
             worker.arbiter = phalanx_jobs::Arbiter::default();
         }
         let best = worker.refused.iter().filter(|(claimant, _)| **claimant != link);
@@ -208,7 +208,7 @@ impl Turn<'_> {
     pub(crate) fn restart_worker(&mut self) {
         let generation = self.world.worker.generation + 1;
         self.world.worker = Worker::started(generation);
-        self.world.history.start_anew();
+        self.world.history.reset();
         for link in &mut self.world.links {
             link.session = None;
         }
@@ -216,7 +216,7 @@ impl Turn<'_> {
     }
 }
 
-impl ClaimOf {
+impl AttachRequest {
     fn as_attach(self) -> Attach {
         Attach {
             roster: RosterVersion(self.roster.into()),

@@ -11,8 +11,8 @@ use std::sync::LazyLock;
 use phalanx_base::{Boot, Fence, Generation, NodeId};
 use phalanx_jobs::{Arbiter, Cursor, Handover};
 
-use crate::network::{Link, Session, Word};
-use crate::promises::History;
+use crate::network::{Link, PeerMessage, Session};
+use crate::properties::History;
 use crate::rules::{Budget, Rules};
 
 /// The two control nodes. They sort in the same order as their node IDs in the cores.
@@ -68,7 +68,7 @@ pub(crate) struct Offer {
 
 /// The contents of an attach request, which the worker keeps after refusing it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct ClaimOf {
+pub(crate) struct AttachRequest {
     pub(crate) roster: u8,
     pub(crate) last_fence: u8,
     pub(crate) sees_down: Option<Node>,
@@ -79,24 +79,24 @@ pub(crate) struct ClaimOf {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) enum Claim {
     None,
-    SentOn,
+    Redirected,
     Attaching { refused: bool },
     Active(u8),
-    Giving(u8, Handover),
+    HandingOver(u8, Handover),
 }
 
 /// A control node's progress in the worker's event log. Wraps the production `Cursor`, which does not
 /// implement `Hash`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Followed {
+pub(crate) struct EventProgress {
     pub(crate) cursor: Cursor,
     /// The last sequence number of the batch that the handler is processing, if it is busy.
-    pub(crate) in_hand: Option<u8>,
+    pub(crate) handling: Option<u8>,
 }
 
-impl Hash for Followed {
+impl Hash for EventProgress {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        (self.cursor.received(), self.cursor.handled(), self.in_hand).hash(state);
+        (self.cursor.received(), self.cursor.handled(), self.handling).hash(state);
     }
 }
 
@@ -122,8 +122,8 @@ pub(crate) struct Control {
     pub(crate) taken: Option<(u8, u8, u8)>,
     pub(crate) is_wanted: bool,
     pub(crate) offers: u8,
-    pub(crate) is_resting: bool,
-    pub(crate) followed: Followed,
+    pub(crate) is_backing_off: bool,
+    pub(crate) progress: EventProgress,
 }
 
 impl Control {
@@ -144,16 +144,16 @@ impl Control {
             taken: None,
             is_wanted: false,
             offers: 0,
-            is_resting: false,
-            followed: Followed::default(),
+            is_backing_off: false,
+            progress: EventProgress::default(),
         }
     }
 
     /// Returns the fence that this node believes it holds.
     pub(crate) fn fence(&self) -> Option<u8> {
         match self.claim {
-            Claim::Active(fence) | Claim::Giving(fence, _) => Some(fence),
-            Claim::None | Claim::SentOn | Claim::Attaching { .. } => None,
+            Claim::Active(fence) | Claim::HandingOver(fence, _) => Some(fence),
+            Claim::None | Claim::Redirected | Claim::Attaching { .. } => None,
         }
     }
 
@@ -169,10 +169,10 @@ pub(crate) struct Worker {
     pub(crate) arbiter: Arbiter,
     /// The number of owner protection periods that have passed since the start. Serves as the arbiter's
     /// clock.
-    pub(crate) safe_times: u8,
+    pub(crate) hold_periods: u8,
     /// Whether the current owner's protection period has passed.
     pub(crate) is_settled: bool,
-    pub(crate) refused: BTreeMap<u8, ClaimOf>,
+    pub(crate) refused: BTreeMap<u8, AttachRequest>,
     /// The control node that the worker was redirected to and has not connected to yet.
     pub(crate) redirected: Option<Node>,
     pub(crate) is_flowing: bool,
@@ -185,7 +185,7 @@ impl Worker {
         Self {
             generation,
             arbiter: Arbiter::default(),
-            safe_times: 0,
+            hold_periods: 0,
             is_settled: false,
             refused: BTreeMap::new(),
             redirected: None,
@@ -196,10 +196,15 @@ impl Worker {
     }
 
     /// Returns the current owner with its boot, link and fence.
-    pub(crate) fn present(&self) -> Option<(Node, u8, u8, u8)> {
-        self.arbiter.present().map(|present| {
-            let boot = small(present.control.generation.as_u64());
-            (Node::of(&present.control.node), boot, small(present.link.0), number(present.fence))
+    pub(crate) fn current_owner(&self) -> Option<(Node, u8, u8, u8)> {
+        self.arbiter.present().map(|current_owner| {
+            let boot = to_u8(current_owner.control.generation.as_u64());
+            (
+                Node::of(&current_owner.control.node),
+                boot,
+                to_u8(current_owner.link.0),
+                fence_number(current_owner.fence),
+            )
         })
     }
 }
@@ -213,7 +218,7 @@ pub(crate) struct World {
     /// The number of links opened to each control node so far.
     pub(crate) links_opened: [u8; 2],
     /// The messages in flight between the control nodes. They may be delivered in any order.
-    pub(crate) words: BTreeSet<Word>,
+    pub(crate) peer_messages: BTreeSet<PeerMessage>,
     pub(crate) budget: Budget,
     pub(crate) history: History,
 }
@@ -226,7 +231,7 @@ impl World {
             worker: Worker::started(1),
             links: Vec::new(),
             links_opened: [0, 0],
-            words: BTreeSet::new(),
+            peer_messages: BTreeSet::new(),
             budget: rules.budget,
             history: History::new(),
         }
@@ -248,7 +253,7 @@ impl World {
     }
 
     /// Returns the actual acting owner given complete knowledge, or `None` if both control nodes are down.
-    pub(crate) fn acting_in_truth(&self, rules: &Rules) -> Option<Node> {
+    pub(crate) fn actual_acting(&self, rules: &Rules) -> Option<Node> {
         let has_changed = self.controls.iter().any(|control| control.knows_change);
         let owner = if has_changed { rules.owner.other() } else { rules.owner };
         [owner, owner.other()].into_iter().find(|node| self.control(*node).up)
@@ -256,10 +261,10 @@ impl World {
 }
 
 /// Narrows a number from the cores to the model's `u8`. The fault budgets keep all numbers small.
-pub(crate) fn small(number: u64) -> u8 {
+pub(crate) fn to_u8(number: u64) -> u8 {
     u8::try_from(number).expect("the budgets should keep boots, links and fences below 256")
 }
 
-pub(crate) fn number(fence: Fence) -> u8 {
-    small(fence.0)
+pub(crate) fn fence_number(fence: Fence) -> u8 {
+    to_u8(fence.0)
 }

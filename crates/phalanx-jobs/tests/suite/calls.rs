@@ -32,7 +32,7 @@ fn outcome(world: &mut World, id: &CallId) -> Outcome {
 }
 
 #[test]
-fn a_request_runs_and_is_answered() {
+fn request_runs_and_gets_its_reply() {
     let mut world = World::attached();
     let id = world.call("a", request());
     world.settle();
@@ -43,7 +43,7 @@ fn a_request_runs_and_is_answered() {
 }
 
 #[test]
-fn a_lost_link_answers_each_call_once_and_a_repeat_does_not_run_again() {
+fn lost_link_fails_each_call_once_and_a_retry_does_not_rerun_it() {
     let mut world = World::attached();
     let [sent, lost] = [world.call("a", request()), world.call("a", request())];
     let link = world.links_of("a")[0];
@@ -57,7 +57,7 @@ fn a_lost_link_answers_each_call_once_and_a_repeat_does_not_run_again() {
     world.settle();
     for id in [&sent, &lost] {
         let call = world.proxy_call(id.clone(), request(), 30 * SECOND);
-        world.enter("a", call);
+        world.submit("a", call);
     }
     world.settle();
     let done = Outcome::Done(bytes(&sent.to_string()));
@@ -73,7 +73,7 @@ fn a_lost_link_answers_each_call_once_and_a_repeat_does_not_run_again() {
 }
 
 #[test]
-fn the_answer_of_a_running_call_goes_where_its_repeat_came_from() {
+fn reply_of_a_running_call_goes_to_the_node_that_retried_it() {
     let mut world = World::attached();
     let id = world.call("a", request());
     world.settle();
@@ -82,7 +82,7 @@ fn the_answer_of_a_running_call_goes_where_its_repeat_came_from() {
     world.connect("b");
     world.settle();
     let call = world.proxy_call(id.clone(), request(), 30 * SECOND);
-    world.enter("b", call);
+    world.submit("b", call);
     world.settle();
     world.answer(&id);
     world.settle();
@@ -90,7 +90,7 @@ fn the_answer_of_a_running_call_goes_where_its_repeat_came_from() {
 }
 
 #[test]
-fn another_boot_is_refused_at_both_doors() {
+fn call_for_another_boot_is_refused_at_both_ends() {
     let mut world = World::attached();
     world.restart_worker();
     world.connect("a");
@@ -99,7 +99,7 @@ fn another_boot_is_refused_at_both_doors() {
     let id = CallId { caller, sequence: 99 };
     let mut call = world.proxy_call(id.clone(), request(), 30 * SECOND);
     call.generation = Generation::from_u64(1);
-    world.enter("a", call);
+    world.submit("a", call);
     assert_eq!(outcome(&mut world, &id), refused(Reason::OtherGeneration));
     // The worker checks too: send it a frame with the right fence but the wrong generation.
     let late = world.call("a", request());
@@ -114,7 +114,7 @@ fn another_boot_is_refused_at_both_doors() {
 }
 
 #[test]
-fn a_call_under_an_old_fence_does_not_run_and_one_accepted_before_is_answered() {
+fn old_fence_refuses_new_calls_but_accepted_calls_get_their_reply() {
     let mut world = World::attached();
     let accepted = world.call("a", request());
     world.settle();
@@ -141,20 +141,20 @@ fn a_call_under_an_old_fence_does_not_run_and_one_accepted_before_is_answered() 
 }
 
 #[test]
-fn the_worker_ends_a_call_at_its_deadline() {
+fn worker_aborts_a_call_at_its_deadline() {
     let mut world = World::attached();
     let id = world.call_within("a", request(), SECOND);
     world.settle();
-    world.pass(SECOND);
+    world.advance(SECOND);
     assert_eq!(world.worker.cancelled, std::slice::from_ref(&id));
     assert_eq!(outcome(&mut world, &id), Outcome::Aborted(Reason::DeadlineExceeded));
     world.answer(&id);
-    world.pass(SECOND);
+    world.advance(SECOND);
     assert_eq!(outcome(&mut world, &id), Outcome::Aborted(Reason::DeadlineExceeded));
 }
 
 #[test]
-fn the_owner_gives_a_call_up_when_the_worker_says_nothing() {
+fn owner_times_a_call_out_when_the_worker_does_not_respond() {
     let mut world = World::attached();
     let id = world.call_within("a", request(), SECOND);
     world.jump(SECOND);
@@ -168,7 +168,7 @@ fn the_owner_gives_a_call_up_when_the_worker_says_nothing() {
 }
 
 #[test]
-fn a_caller_that_goes_away_ends_its_call() {
+fn cancelling_a_call_aborts_it() {
     let mut world = World::attached();
     let id = world.call("a", request());
     world.settle();
@@ -184,19 +184,19 @@ fn a_caller_that_goes_away_ends_its_call() {
 #[test]
 fn classes_and_versions_are_checked_by_name() {
     let mut world = World::attached();
-    let asked = |name: &str, version| Verb::Request {
+    let request_for = |name: &str, version| Verb::Request {
         class: ClassId { name: name.to_owned().into(), version },
         body: bytes(""),
     };
-    let unknown = world.call("a", asked("other", 1));
-    let newer = world.call("a", asked("work", 2));
+    let unknown = world.call("a", request_for("other", 1));
+    let newer = world.call("a", request_for("work", 2));
     world.settle();
     assert_eq!(outcome(&mut world, &unknown), refused(Reason::NoSuchClass));
     assert_eq!(outcome(&mut world, &newer), refused(Reason::OtherVersion { ours: 2, theirs: 1 }));
 }
 
 #[test]
-fn more_requests_than_may_run_are_refused() {
+fn calls_beyond_the_limits_are_refused() {
     let config = Config { running_requests_max: 2, tasks_max: 1, ..Config::default() };
     let mut world = World::new(Role::Worker, config);
     world.connect("a");
@@ -218,18 +218,18 @@ fn more_requests_than_may_run_are_refused() {
 }
 
 #[test]
-fn commands_come_in_order() {
+fn commands_arrive_in_order() {
     let (mut world, task) = with_task();
     let caller = world.control("a").boot.clone();
     let streams = [1_000, 1_001].map(|sequence| CommandStream(CallId { caller: caller.clone(), sequence }));
     let first = world.call("a", command(&task, &streams[0], 0));
-    let hasty = world.call("a", command(&task, &streams[0], 2));
+    let too_early = world.call("a", command(&task, &streams[0], 2));
     let second = world.call("a", command(&task, &streams[0], 1));
     let other = world.call("a", command(&task, &streams[1], 0));
     world.settle();
     let arrived: Vec<&CallId> = world.worker.commands.iter().map(|(_, call, _)| call).collect();
     assert_eq!(arrived, [&first, &second, &other]);
-    assert_eq!(outcome(&mut world, &hasty), refused(Reason::CommandOutOfOrder));
+    assert_eq!(outcome(&mut world, &too_early), refused(Reason::CommandOutOfOrder));
     world.answer(&first);
     world.end(&task, TaskEnd::Stopped);
     world.settle();
@@ -241,7 +241,7 @@ fn commands_come_in_order() {
 }
 
 #[test]
-fn a_task_that_does_not_listen_collects_a_bounded_number_of_commands() {
+fn unread_commands_of_a_task_are_bounded() {
     let (mut world, task) = with_task();
     let stream = CommandStream(task.0.clone());
     let calls: Vec<CallId> =
@@ -252,32 +252,32 @@ fn a_task_that_does_not_listen_collects_a_bounded_number_of_commands() {
 }
 
 #[test]
-fn whoever_waits_for_a_task_learns_its_end_early_or_late() {
+fn output_is_available_before_and_after_the_task_ends() {
     let (mut world, task) = with_task();
     let early = world.call("a", output(&task));
-    let impatient = world.call_within("a", output(&task), SECOND);
-    world.pass(2 * SECOND);
-    assert_eq!(outcome(&mut world, &impatient), Outcome::Aborted(Reason::DeadlineExceeded));
+    let short_deadline = world.call_within("a", output(&task), SECOND);
+    world.advance(2 * SECOND);
+    assert_eq!(outcome(&mut world, &short_deadline), Outcome::Aborted(Reason::DeadlineExceeded));
     world.end(&task, TaskEnd::Done(bytes("42")));
     world.settle();
     let late = world.call("a", output(&task));
-    let nobody = world.call("a", output(&TaskId(late.clone())));
+    let unknown_task = world.call("a", output(&TaskId(late.clone())));
     world.settle();
     let end = Outcome::Done(postcard::to_stdvec(&TaskEnd::Done(bytes("42"))).unwrap().into());
     assert_eq!(outcome(&mut world, &early), end);
     assert_eq!(outcome(&mut world, &late), end);
-    assert_eq!(outcome(&mut world, &nobody), refused(Reason::NoSuchTask));
+    assert_eq!(outcome(&mut world, &unknown_task), refused(Reason::NoSuchTask));
 }
 
 #[test]
-fn a_task_is_told_to_stop_and_ended_when_it_does_not() {
+fn task_that_ignores_a_stop_is_aborted_after_its_grace() {
     let (mut world, task) = with_task();
     let at = world.now + 3 * SECOND;
     let stop = world.call("a", Verb::Stop { task: task.clone(), grace_ms: 3_000 });
     world.settle();
     assert_eq!(outcome(&mut world, &stop), Outcome::Done(bytes("")));
     assert_eq!(world.worker.stopping, [(task.clone(), at)]);
-    world.pass(3 * SECOND);
+    world.advance(3 * SECOND);
     assert_eq!(world.worker.aborted, std::slice::from_ref(&task));
     assert_eq!(world.worker.core.running_tasks(), 0);
     assert_eq!(
@@ -291,11 +291,11 @@ fn a_task_is_told_to_stop_and_ended_when_it_does_not() {
 }
 
 #[test]
-fn a_start_that_is_repeated_starts_one_task() {
+fn retried_start_runs_one_task() {
     let (mut world, task) = with_task();
     for _ in 0..2 {
         let call = world.proxy_call(task.0.clone(), start(), 30 * SECOND);
-        world.enter("a", call);
+        world.submit("a", call);
         world.settle();
     }
     assert_eq!(world.worker.tasks.len(), 1);
@@ -303,7 +303,7 @@ fn a_start_that_is_repeated_starts_one_task() {
 }
 
 #[test]
-fn a_task_outlives_its_owner_only_as_long_as_it_was_told() {
+fn task_outlives_its_owner_only_as_long_as_its_policy_allows() {
     let mut world = World::attached();
     let kept = TaskId(world.call("a", start()));
     let bound = TaskId(world.call("a", start_with(OnDisconnect::StopAfter { milliseconds: 20_000 })));
@@ -312,15 +312,15 @@ fn a_task_outlives_its_owner_only_as_long_as_it_was_told() {
     world.settle();
     // Neither a handover nor a brief disconnection stops the task.
     world.set_acting("b");
-    world.pass(60 * SECOND);
+    world.advance(60 * SECOND);
     assert!(world.hosts("b"));
     world.cut_all();
-    world.pass(19 * SECOND);
+    world.advance(19 * SECOND);
     world.connect("b");
-    world.pass(60 * SECOND);
+    world.advance(60 * SECOND);
     assert_eq!((world.worker.stopping.len(), world.worker.aborted.len()), (0, 0));
     world.cut_all();
-    world.pass(20 * SECOND);
+    world.advance(20 * SECOND);
     let at = world.now + DISCONNECT_GRACE;
     assert_eq!(
         world.worker.stopping,
@@ -328,13 +328,13 @@ fn a_task_outlives_its_owner_only_as_long_as_it_was_told() {
         "the task should be asked to stop, with a grace period"
     );
     assert_eq!(world.worker.aborted, []);
-    world.pass(DISCONNECT_GRACE);
+    world.advance(DISCONNECT_GRACE);
     assert_eq!(world.worker.aborted, [bound]);
     assert!(world.worker.tasks.contains(&kept) && world.worker.tasks.len() == 2);
 }
 
 #[test]
-fn who_knows_no_such_worker_says_so() {
+fn call_for_an_unhosted_worker_is_refused() {
     let mut world = World::new(Role::Worker, Config::default());
     let id = world.call("a", Verb::Request { class: class(), body: bytes("") });
     assert_eq!(outcome(&mut world, &id), refused(Reason::NotHosted));

@@ -11,7 +11,7 @@ use crate::common::{To, World, node, request};
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Delivers all frames on the control lane of one link, and nothing else.
-fn carry(world: &mut World, link: LinkNumber) {
+fn exchange_frames(world: &mut World, link: LinkNumber) {
     while world.deliver(link, To::Worker, Lane::Control) || world.deliver(link, To::Control, Lane::Control) {}
 }
 
@@ -19,7 +19,7 @@ fn carry(world: &mut World, link: LinkNumber) {
 /// protection period.
 fn rival(roster: u64) -> World {
     let mut world = World::attached();
-    world.pass(OWNER_HELD_MIN);
+    world.advance(OWNER_HELD_MIN);
     world.set_view("b", |view| {
         view.acting = Some("b");
         view.down.insert("a");
@@ -27,25 +27,25 @@ fn rival(roster: u64) -> World {
         view.roster = roster - 1;
     });
     world.connect("b");
-    world.pass(3 * SECOND);
+    world.advance(3 * SECOND);
     world
 }
 
 #[test]
-fn of_two_that_know_the_same_the_greater_name_wins_and_who_knows_less_loses() {
+fn newer_roster_wins_and_the_greater_name_breaks_ties() {
     assert_eq!(rival(2).fence("b"), Some(2), "b has the newer roster");
     assert_eq!(rival(1).fence("b"), Some(2), "the rosters are equal, and b has the greater name");
     let mut world = World::attached();
     world.set_acting("b");
-    world.pass(10 * SECOND);
+    world.advance(10 * SECOND);
     assert_eq!(world.fence("b"), Some(2));
-    world.pass(OWNER_HELD_MIN);
+    world.advance(OWNER_HELD_MIN);
     world.set_view("a", |view| {
         view.acting = Some("a");
         view.down.insert("b");
         view.roster -= 1;
     });
-    world.pass(30 * SECOND);
+    world.advance(30 * SECOND);
     assert_eq!(
         (world.fence("a"), world.fence("b")),
         (None, Some(2)),
@@ -53,33 +53,33 @@ fn of_two_that_know_the_same_the_greater_name_wins_and_who_knows_less_loses() {
     );
     world.set_view("a", |_| {});
     world.connect("a");
-    world.pass(3 * SECOND);
+    world.advance(3 * SECOND);
     assert_eq!(world.fence("a"), Some(3), "a has the newer roster now");
 }
 
 #[test]
-fn another_one_stands_in_for_an_owner_that_the_worker_cannot_reach_and_gives_it_back() {
+fn standby_hosts_a_stranded_worker_and_hands_it_back() {
     let mut world = World::attached();
     // The worker does not connect to `a` when it is redirected there.
     world.automatic = false;
     let link = world.links_of("a")[0];
     world.cut(link, true, true);
     world.connect("b");
-    world.pass(SECOND);
+    world.advance(SECOND);
     assert_eq!(world.worker.redirected, Some(node("a")), "a is alive and is the acting owner");
     assert_eq!((world.fence("a"), world.fence("b")), (None, None));
     world.strand("b");
-    world.pass(SECOND);
+    world.advance(SECOND);
     assert_eq!(world.fence("b"), None, "b is not the owner that the worker must reach");
     world.strand("a");
-    world.pass(20 * SECOND);
+    world.advance(20 * SECOND);
     assert_eq!((world.fence("a"), world.fence("b")), (None, Some(2)));
     assert_eq!(world.worker.redirected, Some(node("a")), "b should keep redirecting the worker to a");
     world.strand("a");
-    world.pass(SECOND);
+    world.advance(SECOND);
     assert_eq!(world.fence("b"), Some(2), "a worker that has an owner is not stranded");
     world.connect("a");
-    world.pass(60 * SECOND);
+    world.advance(60 * SECOND);
     assert_eq!((world.fence("a"), world.fence("b")), (Some(3), None));
 }
 
@@ -93,53 +93,53 @@ fn stranded_from_c() -> World {
         world.set_view(name, |view| view.acting = Some("c"));
         world.connect(name);
     }
-    world.pass(SECOND);
+    world.advance(SECOND);
     world.strand("c");
     world
 }
 
 /// Both nodes claim the stranded worker. `a` wins, and `b` becomes the acting owner before it learns of that.
 #[test]
-fn whoever_becomes_the_owner_while_it_stands_in_asks_for_the_worker() {
+fn standby_that_becomes_the_acting_owner_requests_a_handover() {
     let mut world = stranded_from_c();
     let links = [world.links_of("a")[0], world.links_of("b")[0]];
     for to in [To::Control, To::Worker] {
         assert!(links.iter().all(|link| world.deliver(*link, to, Lane::Control)));
     }
     world.set_acting("b");
-    world.pass(30 * SECOND);
+    world.advance(30 * SECOND);
     assert_eq!((world.fence("a"), world.fence("b").is_some()), (None, true));
 }
 
 #[test]
-fn of_two_that_stand_in_one_is_enough() {
+fn only_one_of_two_standbys_hosts_a_stranded_worker() {
     let mut world = stranded_from_c();
-    world.pass(20 * SECOND);
+    world.advance(20 * SECOND);
     let fences = (world.fence("a"), world.fence("b"));
     assert!(matches!(fences, (Some(2), None) | (None, Some(2))), "{fences:?}");
 }
 
 #[test]
-fn what_the_owner_has_learnt_since_counts_against_a_claim() {
+fn claim_is_compared_with_the_latest_roster_of_the_owner() {
     let mut world = World::attached();
     world.set_view("a", |view| view.roster = 8);
     // The next heartbeat carries the new roster version to the worker.
-    world.pass(OWNER_HELD_MIN);
+    world.advance(OWNER_HELD_MIN);
     world.set_view("b", |view| {
         view.acting = Some("b");
         view.down.insert("a");
         view.roster = 7;
     });
     world.connect("b");
-    world.pass(30 * SECOND);
+    world.advance(30 * SECOND);
     assert_eq!(world.fence("a"), Some(1), "a has roster version 9, and b only 8");
     world.set_view("b", |view| view.roster = 9);
-    world.pass(3 * SECOND);
+    world.advance(3 * SECOND);
     assert_eq!(world.fence("b"), Some(2));
 }
 
 #[test]
-fn a_newer_boot_of_the_owner_wins_although_the_worker_has_not_noticed_that_the_older_one_is_gone() {
+fn newer_boot_of_the_owner_wins_before_the_old_link_times_out() {
     let mut world = World::attached();
     let old = world.links_of("a")[0];
     world.cut(old, false, true);
@@ -152,7 +152,7 @@ fn a_newer_boot_of_the_owner_wins_although_the_worker_has_not_noticed_that_the_o
 }
 
 #[test]
-fn an_older_link_of_the_same_boot_does_not_win() {
+fn older_link_of_the_same_boot_does_not_win() {
     let mut world = World::attached();
     let older = world.links_of("a")[0];
     world.connect("a");
@@ -173,7 +173,7 @@ fn an_older_link_of_the_same_boot_does_not_win() {
 }
 
 #[test]
-fn the_worker_says_who_has_it_and_the_claimant_asks_that_one() {
+fn refusal_names_the_owner_and_the_claimant_requests_a_handover() {
     let mut world = World::attached();
     world.set_view("b", |view| view.acting = Some("b"));
     let link = world.connect("b");
@@ -181,19 +181,21 @@ fn the_worker_says_who_has_it_and_the_claimant_asks_that_one() {
     let lanes = &world.wires[&link].lanes[&(To::Control, Lane::Control)];
     let Ok(Message::Nack(nack)) = Message::from_frame(&lanes[0]) else { panic!("{lanes:?}") };
     assert_eq!((nack.present, nack.fence), (node("a"), Fence(1)));
-    carry(&mut world, link);
-    let Some(Message::Wanted(wanted)) = world.words[&("a", "b")].front() else { panic!("{:?}", world.words) };
+    exchange_frames(&mut world, link);
+    let Some(Message::Wanted(wanted)) = world.peer_messages[&("a", "b")].front() else {
+        panic!("{:?}", world.peer_messages)
+    };
     assert_eq!((&wanted.worker, wanted.generation), (&node("w"), world.worker.boot.generation));
     // The claimant sends no request to an owner that it considers down.
-    world.words.clear();
+    world.peer_messages.clear();
     world.set_view("b", |view| view.down.extend(["a"]));
     world.jump(2 * SECOND);
-    carry(&mut world, link);
-    assert!(world.words.values().all(|words| words.is_empty()), "{:?}", world.words);
+    exchange_frames(&mut world, link);
+    assert!(world.peer_messages.values().all(|messages| messages.is_empty()), "{:?}", world.peer_messages);
 }
 
 #[test]
-fn a_worker_without_an_owner_runs_nothing_until_the_next_grant() {
+fn unowned_worker_runs_nothing_until_the_next_grant() {
     let mut world = World::attached();
     let link = world.links_of("a")[0];
     let id = world.call("a", request());
@@ -224,14 +226,14 @@ fn a_worker_without_an_owner_runs_nothing_until_the_next_grant() {
 }
 
 #[test]
-fn a_call_that_overtakes_the_word_of_the_next_owner_is_fenced_and_runs_nowhere() {
+fn call_from_a_former_owner_is_fenced_and_does_not_run() {
     let mut world = World::attached();
     let link = world.links_of("a")[0];
     world.connect("b");
     // `a` sends a call to the worker as if the stand-down had not reached it yet.
     world.automatic = false;
     world.set_acting("b");
-    world.pass(10 * SECOND);
+    world.advance(10 * SECOND);
     world.jump(Duration::ZERO);
     assert!(world.hosts("b"));
     let generation = world.worker.boot.generation;
@@ -239,43 +241,43 @@ fn a_call_that_overtakes_the_word_of_the_next_owner_is_fenced_and_runs_nowhere()
     let call = Call { id: id.clone(), fence: Fence(1), generation, remaining_ms: 1_000, verb: request() };
     let now = world.now;
     world.worker.core.handle_frame(now, link, Lane::Request, &Message::from(call).to_frame()).unwrap();
-    let said = std::iter::from_fn(|| world.worker.core.poll_transmit())
+    let sent = std::iter::from_fn(|| world.worker.core.poll_transmit())
         .map(|transmit| Message::from_frame(&transmit.frame).unwrap())
         .collect::<Vec<_>>();
-    let [Message::Outcome(said)] = &said[..] else { panic!("{said:?}") };
-    assert_eq!((&said.id, &said.outcome), (&id, &Outcome::NotExecuted(Reason::Fenced)));
+    let [Message::Outcome(sent)] = &sent[..] else { panic!("{sent:?}") };
+    assert_eq!((&sent.id, &sent.outcome), (&id, &Outcome::NotExecuted(Reason::Fenced)));
     assert_eq!(world.worker.requests.len(), 0);
 }
 
 #[test]
-fn whoever_is_asked_for_a_worker_that_has_moved_says_so() {
+fn call_for_a_moved_worker_is_refused_as_not_hosted() {
     let mut world = World::attached();
     world.set_acting("b");
-    world.pass(10 * SECOND);
+    world.advance(10 * SECOND);
     let stale = world.call("a", request());
     assert_eq!(world.control("a").outcomes(&stale), [&Outcome::NotExecuted(Reason::NotHosted)]);
     assert_eq!(world.hosting("a"), Hosting::Between);
-    let right = world.call("b", request());
+    let current = world.call("b", request());
     world.settle();
-    world.answer(&right);
+    world.answer(&current);
     world.settle();
-    assert!(matches!(world.control("b").outcomes(&right)[..], [Outcome::Done(_)]));
+    assert!(matches!(world.control("b").outcomes(&current)[..], [Outcome::Done(_)]));
 }
 
 #[test]
-fn a_lost_worker_is_not_connected_for_two_minutes_and_forgotten_then() {
+fn lost_worker_is_disconnected_for_two_minutes_then_forgotten() {
     let mut world = World::attached();
     let link = world.links_of("a")[0];
     world.cut(link, true, true);
-    world.pass(LOST_PROXY_KEPT - Duration::from_millis(1));
+    world.advance(LOST_PROXY_KEPT - Duration::from_millis(1));
     assert_eq!(world.hosting("a"), Hosting::NotConnected);
-    let said = world.control("a").statuses.len();
-    world.pass(Duration::from_millis(1));
+    let reported = world.control("a").statuses.len();
+    world.advance(Duration::from_millis(1));
     assert_eq!((world.hosting("a"), world.control("a").forgotten), (Hosting::Unknown, 1));
-    world.pass(600 * SECOND);
+    world.advance(600 * SECOND);
     assert_eq!(
         (world.control("a").statuses.len(), world.control("a").forgotten),
-        (said, 1),
+        (reported, 1),
         "no further status changes should be reported"
     );
     world.connect("a");
@@ -284,7 +286,7 @@ fn a_lost_worker_is_not_connected_for_two_minutes_and_forgotten_then() {
 }
 
 #[test]
-fn a_worker_that_is_to_make_its_link_anew_is_waited_for_but_not_for_ever() {
+fn worker_that_renews_its_link_is_awaited_for_a_limited_time() {
     for comes_back in [true, false] {
         let mut world = World::attached();
         let (link, now) = (world.links_of("a")[0], world.now);
@@ -298,13 +300,13 @@ fn a_worker_that_is_to_make_its_link_anew_is_waited_for_but_not_for_ever() {
             world.settle();
             assert!(world.hosts("a"));
         }
-        world.pass(5 * SECOND);
+        world.advance(5 * SECOND);
         assert_eq!(world.hosting("a") == Hosting::NotConnected, !comes_back);
     }
 }
 
 #[test]
-fn the_smaller_side_takes_in_who_has_no_owner() {
+fn minority_side_hosts_unowned_workers() {
     let mut world = World::attached();
     world.crash("a");
     world.set_view("b", |view| {
@@ -322,9 +324,9 @@ fn the_smaller_side_takes_in_who_has_no_owner() {
         view.down.clear();
     });
     world.connect("a");
-    world.pass(60 * SECOND);
+    world.advance(60 * SECOND);
     assert_eq!(world.fence("b"), Some(2));
     world.set_view("b", |view| view.may_give = true);
-    world.pass(10 * SECOND + LINGER);
+    world.advance(10 * SECOND + LINGER);
     assert_eq!((world.fence("a"), world.fence("b")), (Some(3), None));
 }

@@ -9,7 +9,7 @@ use phalanx_jobs::{
 };
 use proptest::prelude::*;
 
-use crate::common::{Crowd, To, World, bytes, class, node, request, start};
+use crate::common::{Fleet, To, World, bytes, class, node, request, start};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -36,7 +36,7 @@ fn counts(progress: &DrainProgress) -> [usize; 5] {
 }
 
 #[test]
-fn a_worker_that_goes_is_counted_and_one_that_cannot_link_is_said_to_be_so() {
+fn moved_worker_is_counted_and_unconnected_worker_is_reported() {
     let mut world = World::attached();
     assert_eq!(progress(&world), DrainProgress::default(), "a is not draining");
     world.automatic = false;
@@ -44,15 +44,15 @@ fn a_worker_that_goes_is_counted_and_one_that_cannot_link_is_said_to_be_so() {
     world.settle();
     let receiver = || node("b");
     assert_eq!(blocked(&world), (BlockReason::Calling { receiver: receiver() }, 0));
-    world.pass(4 * SECOND);
+    world.advance(4 * SECOND);
     assert_eq!(blocked(&world), (BlockReason::Calling { receiver: receiver() }, 4));
-    world.pass(2 * SECOND);
+    world.advance(2 * SECOND);
     assert_eq!(blocked(&world), (BlockReason::NotLinked { receiver: receiver() }, 6));
     assert!(blocked(&world).0.to_string().contains("reach an address that b advertises"));
     // The reason stays the same during the backoff and during the retry.
-    world.pass(GIVING_STEP_MAX);
+    world.advance(GIVING_STEP_MAX);
     assert_eq!(blocked(&world), (BlockReason::NotLinked { receiver: receiver() }, 36));
-    world.pass(GIVING_PAUSE);
+    world.advance(GIVING_PAUSE);
     assert_eq!(blocked(&world), (BlockReason::NotLinked { receiver: receiver() }, 46));
     world.connect("b");
     world.settle();
@@ -61,14 +61,14 @@ fn a_worker_that_goes_is_counted_and_one_that_cannot_link_is_said_to_be_so() {
 }
 
 #[test]
-fn a_handler_that_never_returns_is_named_with_its_task() {
+fn handler_that_never_returns_is_reported_with_its_task() {
     let mut world = World::attached();
     world.automatic = false;
     let [task, other] = [world.call("a", start()), world.call("a", start())].map(TaskId);
     world.settle();
     world.emit(&task, bytes("1"));
     world.settle();
-    world.pass(7 * SECOND);
+    world.advance(7 * SECOND);
     world.emit(&other, bytes("1"));
     world.settle();
     leave(&mut world);
@@ -78,20 +78,20 @@ fn a_handler_that_never_returns_is_named_with_its_task() {
     assert_eq!(blocked(&world), (handler(&task), 7), "the longest-running handler should be reported");
     // The handover times out after 30 seconds and is retried 10 seconds later. The reason stays the same.
     for passed in 1..=9 {
-        world.pass(10 * SECOND);
+        world.advance(10 * SECOND);
         assert_eq!(blocked(&world), (handler(&task), 7 + 10 * passed));
     }
     assert!(blocked(&world).0.to_string().contains("work's events has not returned for task a@"));
     assert!(world.handle_one("a"));
     assert_eq!(blocked(&world), (handler(&other), 90), "the other handler should be reported next");
     assert!(world.handle_one("a"));
-    world.pass(GIVING_STEP_MAX + GIVING_PAUSE);
+    world.advance(GIVING_STEP_MAX + GIVING_PAUSE);
     assert_eq!(counts(&progress(&world)), [1, 1, 0, 0, 0]);
     assert_eq!(world.history.missing(world.worker.boot.generation), []);
 }
 
 #[test]
-fn what_is_left_when_the_time_is_up_is_released_and_the_reason_is_kept() {
+fn workers_left_at_the_deadline_are_released_and_keep_their_reason() {
     let mut world = World::attached();
     world.automatic = false;
     let task = TaskId(world.call("a", start()));
@@ -99,54 +99,54 @@ fn what_is_left_when_the_time_is_up_is_released_and_the_reason_is_kept() {
     world.emit(&task, bytes("1"));
     leave(&mut world);
     world.connect("b");
-    world.pass(3 * SECOND);
+    world.advance(3 * SECOND);
     let now = world.now;
     // As after a crash, the events that a handler was processing are redelivered to the next owner.
     world.history.faulty = true;
     world.control("a").core.release_all(now);
     world.settle();
     assert_eq!(counts(&progress(&world)), [1, 0, 0, 1, 0]);
-    world.pass(3 * SECOND);
+    world.advance(3 * SECOND);
     let why = BlockReason::Handler { task: task.clone(), class: class() };
     assert_eq!(blocked(&world), (why, 3), "the reason should stay as it was at the deadline");
     assert_eq!(world.fence("b"), Some(2));
-    world.control("a").hand.clear();
+    world.control("a").pending_batches.clear();
     world.automatic = true;
     world.settle();
     assert_eq!(world.history.handled(world.worker.boot.generation, &task), [1]);
 }
 
 #[test]
-fn an_offer_that_is_not_answered_and_one_that_is_declined_are_told_apart() {
+fn unanswered_and_declined_offers_are_distinguished() {
     let mut world = World::attached();
     world.connect("b");
     world.automatic = false;
     world.settle();
     leave(&mut world);
     let link = world.links_of("b")[0];
-    let carry = |world: &mut World| {
+    let exchange = |world: &mut World| {
         while world.deliver(link, To::Worker, Lane::Control)
             || world.deliver(link, To::Control, Lane::Control)
         {}
     };
-    carry(&mut world);
-    assert!(world.deliver_word("a", "b"), "b requests the worker");
+    exchange(&mut world);
+    assert!(world.deliver_peer_message("a", "b"), "b requests the worker");
     assert_eq!(blocked(&world), (BlockReason::OfferUnanswered { receiver: node("b") }, 0));
     world.jump(8 * SECOND);
     assert_eq!(blocked(&world), (BlockReason::OfferUnanswered { receiver: node("b") }, 8));
     world.set_view("b", |view| view.acting = Some("a"));
-    assert!(world.deliver_word("b", "a"), "the offer arrives");
-    while world.deliver_word("a", "b") {}
+    assert!(world.deliver_peer_message("b", "a"), "the offer arrives");
+    while world.deliver_peer_message("a", "b") {}
     assert_eq!(blocked(&world), (BlockReason::OfferDeclined { receiver: node("b") }, 0));
     world.jump(3 * SECOND);
     assert_eq!(blocked(&world), (BlockReason::OfferDeclined { receiver: node("b") }, 3));
     world.set_view("b", |view| view.acting = Some("b"));
-    world.pass(GIVING_PAUSE + GIVING_STEP_MAX);
+    world.advance(GIVING_PAUSE + GIVING_STEP_MAX);
     assert_eq!(counts(&progress(&world)), [1, 1, 0, 0, 0]);
 }
 
 #[test]
-fn calls_that_are_under_way_are_waited_for_when_the_worker_has_moved() {
+fn calls_in_flight_are_awaited_after_the_worker_has_moved() {
     let mut world = World::attached();
     let calls = [world.call("a", request()), world.call("a", request())];
     world.settle();
@@ -158,7 +158,7 @@ fn calls_that_are_under_way_are_waited_for_when_the_worker_has_moved() {
     world.answer(&calls[0]);
     world.settle();
     assert_eq!(blocked(&world).0, BlockReason::CallsUnderWay { calls: 1 });
-    world.pass(LINGER);
+    world.advance(LINGER);
     assert!(
         world.controls["a"].core.is_empty_handed(),
         "calls that take longer are retried at the next owner"
@@ -167,7 +167,7 @@ fn calls_that_are_under_way_are_waited_for_when_the_worker_has_moved() {
 }
 
 #[test]
-fn what_nobody_is_there_to_take_stays_and_is_not_waited_for() {
+fn worker_without_a_receiver_stays_and_does_not_block_the_drain() {
     let mut world = World::attached();
     world.set_view("a", |view| (view.acting, view.leaving) = (None, true));
     world.settle();
@@ -182,23 +182,23 @@ fn what_nobody_is_there_to_take_stays_and_is_not_waited_for() {
 }
 
 #[test]
-fn who_waits_for_its_turn_comes_after_those_about_whom_something_can_be_done() {
-    let mut crowd = Crowd::new(100);
-    crowd.set_view(|view| (view.acting, view.leaving) = (Some("b"), true));
-    crowd.pass(6 * SECOND);
-    let progress = crowd.core.drain_progress(crowd.now);
+fn rate_limited_workers_are_listed_after_actionable_ones() {
+    let mut fleet = Fleet::new(100);
+    fleet.set_view(|view| (view.acting, view.leaving) = (Some("b"), true));
+    fleet.advance(6 * SECOND);
+    let progress = fleet.core.drain_progress(fleet.now);
     assert_eq!(counts(&progress), [100, 0, 0, 0, 100]);
     assert_eq!(progress.blocked.len(), BLOCKED_NAMED_MAX);
     let not_linked = BlockReason::NotLinked { receiver: node("b") };
     assert!(progress.blocked.iter().all(|blocked| blocked.reason == not_linked), "{progress:?}");
     // The first 16 handovers are overdue, so 16 more have started.
     for number in 0..28 {
-        crowd.stand_down(number);
+        fleet.stand_down(number);
     }
-    crowd.lose(28, false);
-    crowd.lose(29, true);
-    crowd.report(30, NodeStatus::Stopping);
-    let progress = crowd.core.drain_progress(crowd.now);
+    fleet.lose(28, false);
+    fleet.lose(29, true);
+    fleet.report(30, NodeStatus::Stopping);
+    let progress = fleet.core.drain_progress(fleet.now);
     assert_eq!(counts(&progress), [100, 28, 2, 0, 70]);
     let waiting = progress.blocked.iter().filter(|blocked| blocked.reason == BlockReason::Pace).count();
     assert_eq!(
@@ -209,8 +209,8 @@ fn who_waits_for_its_turn_comes_after_those_about_whom_something_can_be_done() {
 }
 
 #[test]
-fn a_joined_progress_is_the_sum_and_names_no_more_than_one_may() {
-    let of = |number: u64, reason| Blocked {
+fn joined_progress_sums_the_counts_and_limits_the_blocked_list() {
+    let blocked_worker = |number: u64, reason| Blocked {
         reason,
         worker: node(&format!("w{number}")),
         waited: Duration::from_secs(number),
@@ -221,7 +221,7 @@ fn a_joined_progress_is_the_sum_and_names_no_more_than_one_may() {
         lost: 3,
         released: 2,
         left: 21,
-        blocked: (0..10).map(|number| of(number, reason.clone())).collect(),
+        blocked: (0..10).map(|number| blocked_worker(number, reason.clone())).collect(),
         done: false,
     };
     let not_linked = BlockReason::NotLinked { receiver: node("b") };
@@ -233,7 +233,7 @@ fn a_joined_progress_is_the_sum_and_names_no_more_than_one_may() {
 }
 
 #[derive(Debug, Clone)]
-enum Turn {
+enum Action {
     Attach(u64),
     Lose(u64, bool),
     StandDown(u64),
@@ -243,16 +243,16 @@ enum Turn {
     Release,
 }
 
-fn turn() -> impl Strategy<Value = Turn> {
+fn action() -> impl Strategy<Value = Action> {
     let worker = 0u64..40;
     prop_oneof![
-        4 => worker.clone().prop_map(Turn::Attach),
-        4 => (worker.clone(), any::<bool>()).prop_map(|(worker, left)| Turn::Lose(worker, left)),
-        6 => worker.clone().prop_map(Turn::StandDown),
-        2 => worker.prop_map(Turn::Report),
-        4 => (0u64..40_000).prop_map(Turn::Pass),
-        1 => prop_oneof![Just(None), Just(Some("b")), Just(Some("c"))].prop_map(Turn::Receiver),
-        1 => Just(Turn::Release),
+        4 => worker.clone().prop_map(Action::Attach),
+        4 => (worker.clone(), any::<bool>()).prop_map(|(worker, left)| Action::Lose(worker, left)),
+        6 => worker.clone().prop_map(Action::StandDown),
+        2 => worker.prop_map(Action::Report),
+        4 => (0u64..40_000).prop_map(Action::Pass),
+        1 => prop_oneof![Just(None), Just(Some("b")), Just(Some("c"))].prop_map(Action::Receiver),
+        1 => Just(Action::Release),
     ]
 }
 
@@ -260,33 +260,33 @@ proptest! {
     /// In any sequence of events during a drain, each worker is counted once, the remaining workers are
     /// exactly the hosted ones, and each has a reason, up to the limit of the list.
     #[test]
-    fn the_counts_of_a_drain_add_up(turns in prop::collection::vec(turn(), 1..120)) {
-        let mut crowd = Crowd::new(30);
-        crowd.set_view(|view| (view.acting, view.leaving) = (Some("b"), true));
+    fn the_counts_of_a_drain_add_up(turns in prop::collection::vec(action(), 1..120)) {
+        let mut fleet = Fleet::new(30);
+        fleet.set_view(|view| (view.acting, view.leaving) = (Some("b"), true));
         let mut total = 30;
         for turn in turns {
             match turn {
-                Turn::Attach(worker) => crowd.attach(worker),
-                Turn::Lose(worker, left) => crowd.lose(worker, left),
-                Turn::StandDown(worker) => crowd.stand_down(worker),
-                Turn::Report(worker) => crowd.report(worker, NodeStatus::Stopping),
-                Turn::Pass(milliseconds) => crowd.pass(Duration::from_millis(milliseconds)),
-                Turn::Receiver(acting) => crowd.set_view(|view| view.acting = acting),
-                Turn::Release => crowd.core.release_all(crowd.now),
+                Action::Attach(worker) => fleet.attach(worker),
+                Action::Lose(worker, left) => fleet.lose(worker, left),
+                Action::StandDown(worker) => fleet.stand_down(worker),
+                Action::Report(worker) => fleet.report(worker, NodeStatus::Stopping),
+                Action::Pass(milliseconds) => fleet.advance(Duration::from_millis(milliseconds)),
+                Action::Receiver(acting) => fleet.set_view(|view| view.acting = acting),
+                Action::Release => fleet.core.release_all(fleet.now),
             }
-            crowd.events();
-            let progress = crowd.core.drain_progress(crowd.now);
+            fleet.events();
+            let progress = fleet.core.drain_progress(fleet.now);
             let [all, moved, lost, released, left] = counts(&progress);
             prop_assert_eq!(all, moved + lost + released + left);
             prop_assert!(all >= total, "the total should never decrease: {:?}", progress);
             total = all;
-            let hosted = crowd.core.workers().filter(|(_, _, hosted)| hosted.is_some()).count();
+            let hosted = fleet.core.workers().filter(|(_, _, hosted)| hosted.is_some()).count();
             prop_assert_eq!(left, hosted);
             prop_assert!(progress.blocked.len() <= BLOCKED_NAMED_MAX);
             prop_assert!(progress.blocked.len() >= left.min(BLOCKED_NAMED_MAX));
             // When the node reports that it can stop, workers may remain only if there is no receiver for
             // them.
-            if crowd.core.is_empty_handed() && crowd.view.acting.is_some() {
+            if fleet.core.is_empty_handed() && fleet.view.acting.is_some() {
                 prop_assert_eq!(left, 0);
             }
         }

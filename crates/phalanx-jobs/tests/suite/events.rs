@@ -50,13 +50,13 @@ fn events_arrive_in_order_and_the_end_is_the_last() {
     world.emit(&task, bytes("too late"));
     world.settle();
     assert_eq!(world.history.handled(world.worker.boot.generation, &task).len(), 201);
-    let last = world.control("a").handed.last().unwrap().entries.last().unwrap().clone();
+    let last = world.control("a").dispatched.last().unwrap().entries.last().unwrap().clone();
     assert_eq!(last, (201, EventBody::Ended(TaskEnd::Done(bytes("output")))));
     assert_eq!(logs_of(&mut world), 0, "the log is dropped once its end is acknowledged");
 }
 
 #[test]
-fn a_graceful_move_loses_and_repeats_nothing() {
+fn handover_loses_and_repeats_no_event() {
     let (mut world, task) = with_task(Config::default());
     for (at, owner) in ["b", "a", "b"].into_iter().enumerate() {
         world.automatic = false;
@@ -66,7 +66,7 @@ fn a_graceful_move_loses_and_repeats_nothing() {
         emit(&mut world, &task, 50);
         world.automatic = true;
         // Wait for the roster to settle, and for a node that is still connected to retry its claim.
-        world.pass(13 * SECOND);
+        world.advance(13 * SECOND);
         assert!(world.hosts(owner), "move {at}");
         all_handled(&world);
         assert_eq!(world.control(owner).redelivered, 0);
@@ -76,7 +76,7 @@ fn a_graceful_move_loses_and_repeats_nothing() {
 }
 
 #[test]
-fn after_a_crash_the_standby_goes_on_from_the_checkpoint() {
+fn standby_resumes_from_the_checkpoint_after_a_crash() {
     let (mut world, task) = with_task(Config::default());
     emit(&mut world, &task, 3);
     world.settle();
@@ -88,7 +88,7 @@ fn after_a_crash_the_standby_goes_on_from_the_checkpoint() {
     world.connect("b");
     world.automatic = true;
     world.settle();
-    let batch = world.control("b").handed[0].clone();
+    let batch = world.control("b").dispatched[0].clone();
     assert_eq!(
         batch.restore,
         Some(Some(bytes("3"))),
@@ -99,7 +99,7 @@ fn after_a_crash_the_standby_goes_on_from_the_checkpoint() {
 }
 
 #[test]
-fn a_lost_link_repeats_what_was_not_handled_and_nothing_else() {
+fn lost_link_redelivers_only_unhandled_events() {
     let (mut world, task) = with_task(Config::default());
     world.automatic = false;
     emit(&mut world, &task, 100);
@@ -112,7 +112,7 @@ fn a_lost_link_repeats_what_was_not_handled_and_nothing_else() {
     world.automatic = true;
     world.settle();
     all_handled(&world);
-    let entries: usize = world.control("a").handed.iter().map(|batch| batch.entries.len()).sum();
+    let entries: usize = world.control("a").dispatched.iter().map(|batch| batch.entries.len()).sum();
     assert_eq!(entries, 100);
     assert_eq!(
         world.control("a").redelivered,
@@ -122,7 +122,7 @@ fn a_lost_link_repeats_what_was_not_handled_and_nothing_else() {
 }
 
 #[test]
-fn an_end_whose_acknowledgement_is_lost_is_not_handled_again() {
+fn end_with_a_lost_acknowledgement_is_not_handled_again() {
     let (mut world, task) = with_task(Config::default());
     emit(&mut world, &task, 2);
     world.end(&task, TaskEnd::Stopped);
@@ -134,13 +134,13 @@ fn an_end_whose_acknowledgement_is_lost_is_not_handled_again() {
     world.connect("a");
     world.automatic = true;
     world.settle();
-    let entries: usize = world.control("a").handed.iter().map(|batch| batch.entries.len()).sum();
+    let entries: usize = world.control("a").dispatched.iter().map(|batch| batch.entries.len()).sum();
     assert_eq!(entries, 3, "a control node that did not crash should handle each entry once");
     assert_eq!(logs_of(&mut world), 0, "the worker should have received the acknowledgement");
 }
 
 #[test]
-fn a_backlog_does_not_hide_what_was_handled_before_it() {
+fn backlog_does_not_block_the_acknowledgement_of_handled_events() {
     let (mut world, first) = with_task(Config::default());
     let second = TaskId(world.call("a", start()));
     world.settle();
@@ -167,7 +167,7 @@ fn a_backlog_does_not_hide_what_was_handled_before_it() {
 }
 
 #[test]
-fn a_lost_acknowledgement_does_not_part_the_state_from_its_number() {
+fn repeated_acknowledgement_carries_the_matching_checkpoint() {
     let (mut world, task) = with_task(Config::default());
     emit(&mut world, &task, 3);
     world.automatic = false;
@@ -184,12 +184,12 @@ fn a_lost_acknowledgement_does_not_part_the_state_from_its_number() {
     world.automatic = true;
     emit(&mut world, &task, 1);
     world.settle();
-    let batch = world.control("b").handed[0].clone();
+    let batch = world.control("b").dispatched[0].clone();
     assert_eq!((batch.restore, batch.entries[0].0), (Some(Some(bytes("3"))), 4));
 }
 
 #[test]
-fn a_state_that_has_outgrown_its_cap_is_no_state_rather_than_an_old_one() {
+fn oversized_state_clears_the_checkpoint() {
     let (mut world, task) = with_task(Config::default());
     emit(&mut world, &task, 3);
     world.settle();
@@ -201,17 +201,17 @@ fn a_state_that_has_outgrown_its_cap_is_no_state_rather_than_an_old_one() {
     world.connect("b");
     emit(&mut world, &task, 1);
     world.settle();
-    let batch = world.control("b").handed[0].clone();
+    let batch = world.control("b").dispatched[0].clone();
     assert_eq!((batch.restore, batch.entries[0].0), (Some(None), 6));
 }
 
 #[test]
-fn no_beat_calls_for_events_before_every_log_is_known() {
+fn heartbeat_does_not_start_events_before_all_snapshots_arrive() {
     let (mut world, task) = with_task(Config::default());
     // `b`'s claim is refused for so long that a heartbeat is due as soon as it is granted.
     world.set_view("b", |view| view.acting = Some("b"));
     let link = world.connect("b");
-    world.pass(6 * SECOND);
+    world.advance(6 * SECOND);
     world.automatic = false;
     emit(&mut world, &task, 3);
     world.cut(world.links_of("a")[0], true, true);
@@ -231,7 +231,7 @@ fn no_beat_calls_for_events_before_every_log_is_known() {
 }
 
 #[test]
-fn an_overflow_is_a_gap_that_is_seen_once() {
+fn outbox_overflow_is_reported_as_one_gap() {
     let config = Config { outbox_bytes_max: 1_000, ..Config::default() };
     let (mut world, task) = with_task(config);
     world.cut_all();
@@ -251,7 +251,7 @@ fn an_overflow_is_a_gap_that_is_seen_once() {
 }
 
 #[test]
-fn a_slow_handler_costs_a_gap_and_not_the_link() {
+fn slow_handler_causes_a_gap_but_keeps_the_link() {
     let config = Config { outbox_bytes_max: 10_000, ..Config::default() };
     let (mut world, task) = with_task(config);
     world.automatic = false;
@@ -268,23 +268,23 @@ fn a_slow_handler_costs_a_gap_and_not_the_link() {
 }
 
 #[test]
-fn an_end_with_a_large_output_does_not_lift_the_cap_of_the_others() {
+fn large_output_does_not_raise_the_outbox_limit_for_other_tasks() {
     let config = Config { outbox_bytes_max: 5_000, ..Config::default() };
     let (mut world, task) = with_task(config);
-    let talker = TaskId(world.call("a", start()));
+    let emitter = TaskId(world.call("a", start()));
     world.settle();
     world.cut_all();
     world.end(&task, TaskEnd::Done(Bytes::from(vec![0; 4_000])));
-    emit(&mut world, &talker, 1_000);
+    emit(&mut world, &emitter, 1_000);
     world.connect("a");
     world.settle();
     all_handled(&world);
-    let gap = world.history.gaps[&(world.worker.boot.generation, talker)][0];
+    let gap = world.history.gaps[&(world.worker.boot.generation, emitter)][0];
     assert!(gap.1 > 970, "the emitting task should lose every event beyond the limit: {gap:?}");
 }
 
 #[test]
-fn a_new_boot_of_the_worker_ends_what_was_followed() {
+fn worker_restart_ends_the_tracked_tasks() {
     let (mut world, task) = with_task(Config::default());
     emit(&mut world, &task, 3);
     world.automatic = false;
@@ -306,13 +306,13 @@ fn a_new_boot_of_the_worker_ends_what_was_followed() {
     world.automatic = true;
     world.settle();
     assert!(!world.control("a").core.follows(&node("w"), generation, &task));
-    assert_eq!(world.control("a").told_end, [(task, 2)], "the queued events should be lost with the link");
+    assert_eq!(world.control("a").lost_tasks, [(task, 2)], "the queued events should be lost with the link");
     assert_eq!(world.fence("a"), Some(1), "a new boot should restart its fences at 1");
     assert_eq!(world.worker.core.running_tasks(), 0);
 }
 
 #[test]
-fn events_that_overtake_everything_wait_until_their_owner_knows_their_log() {
+fn events_wait_until_the_owner_has_the_snapshot_of_their_log() {
     let (mut world, task) = with_task(Config::default());
     world.cut_all();
     emit(&mut world, &task, 10);
@@ -324,14 +324,14 @@ fn events_that_overtake_everything_wait_until_their_owner_knows_their_log() {
     world.settle();
     world.set_acting("b");
     emit(&mut world, &task, 10);
-    world.pass(13 * SECOND);
+    world.advance(13 * SECOND);
     assert!(world.hosts("b"));
     assert_eq!(world.control("a").redelivered + world.control("b").redelivered, 0);
     all_handled(&world);
 }
 
 #[test]
-fn a_start_that_never_arrived_leaves_nothing_to_follow() {
+fn start_that_never_arrived_is_no_longer_tracked() {
     let (mut world, _) = with_task(Config::default());
     let lost = TaskId(world.call("a", start()));
     let generation = world.worker.boot.generation;
@@ -340,12 +340,12 @@ fn a_start_that_never_arrived_leaves_nothing_to_follow() {
     world.connect("a");
     world.settle();
     assert!(!world.control("a").core.follows(&node("w"), generation, &lost));
-    world.pass(SECOND);
+    world.advance(SECOND);
 }
 
 /// The first start was lost with its link, and the retry comes before the worker has sent all its snapshots.
 #[test]
-fn a_start_that_is_repeated_while_a_session_opens_is_followed() {
+fn start_retried_while_a_session_opens_is_tracked() {
     let (mut world, _) = with_task(Config::default());
     let lost = TaskId(world.call("a", start()));
     world.cut_all();
@@ -357,7 +357,7 @@ fn a_start_that_is_repeated_while_a_session_opens_is_followed() {
         "the acceptance arrives, but a snapshot is still in flight"
     );
     let again = world.proxy_call(lost.0.clone(), start(), Duration::from_secs(30));
-    world.enter("a", again);
+    world.submit("a", again);
     world.automatic = true;
     world.settle();
     world.emit(&lost, bytes("heard"));

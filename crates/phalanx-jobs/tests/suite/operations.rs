@@ -122,7 +122,7 @@ fn hex(bytes: &[u8]) -> String {
 
 /// Changing any byte requires a new version of the job class.
 #[test]
-fn the_operations_are_what_they_were() {
+fn operations_match_the_recorded_vectors() {
     let operations = operations().into_iter().map(|operation| postcard::to_stdvec(&operation));
     let replies = replies().into_iter().map(|reply| postcard::to_stdvec(&reply));
     let text: String = operations.chain(replies).map(|bytes| hex(&bytes.unwrap()) + "\n").collect();
@@ -132,7 +132,7 @@ fn the_operations_are_what_they_were() {
 }
 
 #[test]
-fn what_was_recorded_decodes_and_there_is_no_other() {
+fn recorded_vectors_decode_and_cover_every_variant() {
     let recorded: Vec<Vec<u8>> = RECORDED
         .lines()
         .filter(|line| !line.starts_with('#'))
@@ -143,30 +143,31 @@ fn what_was_recorded_decodes_and_there_is_no_other() {
             (0..line.len()).step_by(2).map(byte).collect()
         })
         .collect();
-    let (asked, answered) = recorded.split_at(operations().len());
-    let asked: Vec<Operation> = asked.iter().map(|bytes| postcard::from_bytes(bytes).unwrap()).collect();
-    let answered: Vec<OperationReply> =
-        answered.iter().map(|bytes| postcard::from_bytes(bytes).unwrap()).collect();
-    assert_eq!((asked, answered), (operations(), replies()));
+    let (requests, responses) = recorded.split_at(operations().len());
+    let requests: Vec<Operation> =
+        requests.iter().map(|bytes| postcard::from_bytes(bytes).unwrap()).collect();
+    let responses: Vec<OperationReply> =
+        responses.iter().map(|bytes| postcard::from_bytes(bytes).unwrap()).collect();
+    assert_eq!((requests, responses), (operations(), replies()));
     assert!(postcard::from_bytes::<Operation>(&[11, 0, 0]).is_err());
     assert!(postcard::from_bytes::<OperationReply>(&[7, 0, 0, 0, 0]).is_err());
 }
 
 #[test]
-fn the_greatest_progress_fits_an_answer() {
+fn largest_stop_progress_fits_a_reply() {
     let named = StoppingTask {
         task: task(&"n".repeat(64), u64::MAX),
         class: ClassId { name: "c".repeat(CLASS_NAME_BYTES_MAX).into(), version: u32::MAX },
         ends_in_ms: Some(u64::MAX),
     };
-    let (status, tasks, told) = (NodeStatus::NotConnected, u32::MAX, u32::MAX);
+    let (status, tasks, signalled) = (NodeStatus::NotConnected, u32::MAX, u32::MAX);
     let named = vec![named; STOPPING_NAMED_MAX];
-    let bytes = postcard::to_stdvec(&StopProgress { status, tasks, told, named }).unwrap();
+    let bytes = postcard::to_stdvec(&StopProgress { status, tasks, told: signalled, named }).unwrap();
     assert!(bytes.len() < PAYLOAD_BYTES_MAX / 64, "{}", bytes.len());
 }
 
 #[test]
-fn the_greatest_pages_of_tasks_and_the_greatest_details_fit_an_answer() {
+fn largest_task_pages_and_details_fit_a_reply() {
     let id = task(&"n".repeat(64), u64::MAX);
     let class = ClassId { name: "c".repeat(CLASS_NAME_BYTES_MAX).into(), version: u32::MAX };
     let (job, name) = ("j".repeat(JOB_NAME_BYTES_MAX), "i".repeat(INSTANCE_NAME_BYTES_MAX));
@@ -207,13 +208,13 @@ fn the_greatest_pages_of_tasks_and_the_greatest_details_fit_an_answer() {
 }
 
 fn progress(world: &World) -> (NodeStatus, u32, u32, Vec<(TaskId, Option<u64>)>) {
-    let StopProgress { status, tasks, told, named } = world.worker.core.stop_progress(world.now);
+    let StopProgress { status, tasks, told: signalled, named } = world.worker.core.stop_progress(world.now);
     assert!(named.iter().all(|task| task.class == class()));
-    (status, tasks, told, named.into_iter().map(|named| (named.task, named.ends_in_ms)).collect())
+    (status, tasks, signalled, named.into_iter().map(|named| (named.task, named.ends_in_ms)).collect())
 }
 
 #[test]
-fn a_worker_that_stops_says_what_still_runs_and_when_it_is_ended() {
+fn stopping_worker_reports_its_running_tasks_and_their_deadlines() {
     let mut world = World::attached();
     assert_eq!(progress(&world), (NodeStatus::Ready, 0, 0, vec![]));
     let tasks = [(); 3].map(|()| TaskId(world.call("a", start())));
@@ -226,26 +227,26 @@ fn a_worker_that_stops_says_what_still_runs_and_when_it_is_ended() {
     let expected = all([(first, None), (third, None), (second, Some(4_000))]);
     assert_eq!(progress(&world), (NodeStatus::Ready, 3, 1, expected));
     world.worker.core.handle_stop(world.now, world.now + 10 * SECOND);
-    world.pass(SECOND);
+    world.advance(SECOND);
     let expected = all([(first, Some(9_000)), (third, Some(9_000)), (second, Some(3_000))]);
     assert_eq!(progress(&world), (NodeStatus::Stopping, 3, 3, expected));
     world.end(third, TaskEnd::Stopped);
-    world.pass(3 * SECOND);
+    world.advance(3 * SECOND);
     assert_eq!(progress(&world), (NodeStatus::Stopping, 1, 1, vec![(first.clone(), Some(6_000))]));
-    world.pass(6 * SECOND);
+    world.advance(6 * SECOND);
     assert_eq!(progress(&world), (NodeStatus::Stopped, 0, 0, vec![]));
     assert_eq!(world.worker.aborted, [second.clone(), first.clone()]);
 }
 
 #[test]
-fn more_tasks_than_somebody_reads_are_counted() {
+fn tasks_beyond_the_list_limit_are_still_counted() {
     let mut world = World::attached();
     for _ in 0..=STOPPING_NAMED_MAX {
         world.call("a", start());
     }
     world.settle();
     world.worker.core.handle_stop(world.now, world.now + SECOND);
-    let (status, tasks, told, named) = progress(&world);
-    assert_eq!((status, tasks, told), (NodeStatus::Stopping, 17, 17));
+    let (status, tasks, signalled, named) = progress(&world);
+    assert_eq!((status, tasks, signalled), (NodeStatus::Stopping, 17, 17));
     assert_eq!(named.len(), STOPPING_NAMED_MAX);
 }

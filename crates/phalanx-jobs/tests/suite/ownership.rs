@@ -69,7 +69,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const SETTLE: Duration = Duration::from_secs(10);
 
 #[test]
-fn the_first_claim_gives_fence_one_and_a_worker_that_is_ready() {
+fn first_claim_gets_fence_one_and_makes_the_worker_ready() {
     let mut world = World::new(Role::Worker, Config::default());
     assert_eq!(world.worker.core.status(), NodeStatus::Connecting);
     world.connect("a");
@@ -81,12 +81,12 @@ fn the_first_claim_gives_fence_one_and_a_worker_that_is_ready() {
     assert_eq!(world.worker.core.owner(), Some(&node("a")));
     let known: Vec<&str> = world.worker.known.iter().map(|standby| standby.node.as_str()).collect();
     assert_eq!(known, ["a", "b"], "the owner comes first");
-    world.pass(60 * SECOND);
+    world.advance(60 * SECOND);
     assert_eq!(world.control("a").statuses.len(), 1, "an unchanged report should not cause a status event");
 }
 
 #[test]
-fn who_does_not_act_sends_the_worker_on() {
+fn non_owner_redirects_the_worker() {
     let mut world = World::new(Role::Worker, Config::default());
     world.connect("b");
     world.settle();
@@ -96,22 +96,22 @@ fn who_does_not_act_sends_the_worker_on() {
 }
 
 #[test]
-fn a_claim_is_refused_while_the_owner_lives_and_repeated() {
+fn claim_is_refused_and_retried_while_the_owner_is_alive() {
     let mut world = World::attached();
     world.set_view("b", |view| view.acting = Some("b"));
     world.connect("b");
     world.settle();
     assert!(world.hosts("a") && !world.hosts("b"));
-    world.pass(30 * SECOND);
+    world.advance(30 * SECOND);
     assert!(world.hosts("a") && !world.hosts("b"), "b should not win while it sees a alive");
     let link = world.links_of("a")[0];
     world.cut(link, true, true);
-    world.pass(3 * SECOND);
+    world.advance(3 * SECOND);
     assert_eq!(world.fence("b"), Some(2));
 }
 
 #[test]
-fn a_claim_against_one_that_is_seen_down_wins_after_it_was_held_for_a_while() {
+fn claim_against_a_down_owner_wins_after_the_protection_period() {
     let mut world = World::attached();
     world.set_view("b", |view| {
         view.acting = Some("b");
@@ -119,9 +119,9 @@ fn a_claim_against_one_that_is_seen_down_wins_after_it_was_held_for_a_while() {
         view.roster = 10;
     });
     world.connect("b");
-    world.pass(9 * SECOND);
+    world.advance(9 * SECOND);
     assert!(world.hosts("a"), "a has owned the worker for less than ten seconds");
-    world.pass(4 * SECOND);
+    world.advance(4 * SECOND);
     assert_eq!((world.fence("a"), world.fence("b")), (None, Some(2)));
     assert_eq!(
         world.control("a").status(),
@@ -132,20 +132,20 @@ fn a_claim_against_one_that_is_seen_down_wins_after_it_was_held_for_a_while() {
 }
 
 #[test]
-fn a_refused_claim_of_one_that_acts_no_more_ends_in_a_redirect() {
+fn refused_claimant_redirects_once_it_is_no_longer_acting_owner() {
     let mut world = World::attached();
     world.set_view("b", |view| view.acting = Some("b"));
     world.connect("b");
     world.settle();
     world.set_view("b", |view| view.acting = Some("a"));
     world.automatic = false;
-    world.pass(3 * SECOND);
+    world.advance(3 * SECOND);
     assert_eq!(world.worker.redirected, Some(node("a")));
     assert!(world.hosts("a"));
 }
 
 #[test]
-fn a_claim_that_is_granted_after_it_was_given_up_is_given_back() {
+fn worker_granted_to_an_abandoned_claim_is_handed_back() {
     let mut world = World::attached();
     world.set_view("b", |view| view.acting = Some("b"));
     world.connect("b");
@@ -157,12 +157,12 @@ fn a_claim_that_is_granted_after_it_was_given_up_is_given_back() {
     world.cut(world.links_of("a")[0], true, true);
     world.settle();
     assert!(world.hosts("b"));
-    world.pass(SETTLE);
+    world.advance(SETTLE);
     assert!(world.hosts("a") && !world.hosts("b"), "b should hand the worker back to a");
 }
 
 #[test]
-fn a_standby_takes_over_from_a_crashed_owner() {
+fn standby_takes_over_from_a_crashed_owner() {
     let mut world = World::attached();
     world.crash("a");
     assert_eq!(world.worker.core.status(), NodeStatus::Connecting);
@@ -173,40 +173,40 @@ fn a_standby_takes_over_from_a_crashed_owner() {
 }
 
 #[test]
-fn an_owner_that_has_lost_its_memory_gets_a_greater_fence_on_a_newer_link() {
+fn owner_gets_a_higher_fence_on_a_newer_link() {
     let mut world = World::attached();
     let first = world.links_of("a")[0];
     let second = world.connect("a");
     world.settle();
     assert_eq!(world.fence("a"), Some(2));
     assert!(world.wires.contains_key(&first), "the former link lingers for replies");
-    world.pass(LINGER);
+    world.advance(LINGER);
     assert!(!world.wires.contains_key(&first));
     assert_eq!(world.links_of("a"), [second]);
     assert!(world.hosts("a"));
 }
 
 #[test]
-fn a_worker_is_given_to_its_acting_owner_once_the_roster_has_settled() {
+fn worker_moves_to_its_acting_owner_after_the_settle_time() {
     let mut world = World::attached();
     let link = world.links_of("a")[0];
     world.set_acting("b");
-    world.pass(SETTLE - Duration::from_millis(1));
+    world.advance(SETTLE - Duration::from_millis(1));
     assert_eq!((world.fence("a"), world.links_of("b").len()), (Some(1), 0));
-    world.pass(Duration::from_millis(1));
+    world.advance(Duration::from_millis(1));
     assert_eq!((world.fence("a"), world.fence("b")), (None, Some(2)));
     assert_eq!(world.control("a").status(), Some(NodeStatus::Connecting));
-    world.pass(LINGER - Duration::from_millis(1));
+    world.advance(LINGER - Duration::from_millis(1));
     assert!(world.wires.contains_key(&link));
-    world.pass(Duration::from_millis(1));
+    world.advance(Duration::from_millis(1));
     assert!(!world.wires.contains_key(&link), "a retired session ends after the linger");
     assert!(world.hosts("b"));
-    world.pass(120 * SECOND);
+    world.advance(120 * SECOND);
     assert_eq!(world.hosting("a"), Hosting::Unknown, "a forgets a worker that does not return");
 }
 
 #[test]
-fn what_was_under_way_when_a_worker_is_taken_back_at_once_is_no_violation() {
+fn frames_in_flight_during_a_move_and_back_are_not_violations() {
     let mut world = World::attached();
     let task = world.call("a", start());
     world.settle();
@@ -216,20 +216,20 @@ fn what_was_under_way_when_a_worker_is_taken_back_at_once_is_no_violation() {
     world.emit(&task, bytes("1"));
     world.jump(5 * SECOND);
     world.set_acting("b");
-    world.pass(SETTLE);
+    world.advance(SETTLE);
     assert_eq!(world.fence("b"), Some(2));
     world.emit(&task, bytes("2"));
     world.set_acting("a");
-    world.pass(SETTLE);
+    world.advance(SETTLE);
     assert_eq!(world.fence("a"), Some(3));
     assert_eq!(world.history.handled(world.worker.boot.generation, &task), [1, 2]);
     assert_eq!(world.control("a").redelivered + world.control("b").redelivered, 0);
-    world.pass(LINGER);
+    world.advance(LINGER);
     assert_eq!((world.links_of("a").len(), world.links_of("b").len()), (1, 0));
 }
 
 #[test]
-fn an_owner_waits_for_its_handlers_before_it_offers() {
+fn owner_waits_for_its_handlers_before_it_offers() {
     let mut world = World::attached();
     world.automatic = false;
     let task = phalanx_jobs::wire::TaskId(world.call("a", start()));
@@ -238,12 +238,12 @@ fn an_owner_waits_for_its_handlers_before_it_offers() {
     world.settle();
     world.set_acting("b");
     world.connect("b");
-    world.pass(SETTLE + 3 * SECOND);
+    world.advance(SETTLE + 3 * SECOND);
     assert_eq!(world.worker.core.owner(), Some(&node("a")), "the handler of a has not returned");
     world.emit(&task, bytes("2"));
     world.settle();
     assert!(world.handle_one("a"));
-    assert_eq!(world.control("a").hand.len(), 0, "no new batch should start during a handover");
+    assert_eq!(world.control("a").pending_batches.len(), 0, "no new batch should start during a handover");
     world.automatic = true;
     world.settle();
     assert!(world.hosts("b"));
@@ -251,7 +251,7 @@ fn an_owner_waits_for_its_handlers_before_it_offers() {
 }
 
 #[test]
-fn an_owner_that_keeps_its_worker_after_all_goes_on_where_it_was() {
+fn owner_resumes_events_when_a_handover_is_cancelled() {
     let mut world = World::attached();
     world.automatic = false;
     let tasks = [world.call("a", start()), world.call("a", start())].map(phalanx_jobs::wire::TaskId);
@@ -264,7 +264,7 @@ fn an_owner_that_keeps_its_worker_after_all_goes_on_where_it_was() {
     world.settle();
     world.set_acting("b");
     world.connect("b");
-    world.pass(SETTLE + 3 * SECOND);
+    world.advance(SETTLE + 3 * SECOND);
     world.emit(&tasks[1], bytes("3"));
     world.settle();
     world.handle_one("a");
@@ -283,11 +283,11 @@ fn an_owner_that_keeps_its_worker_after_all_goes_on_where_it_was() {
 }
 
 #[test]
-fn who_leaves_does_not_wait_and_who_sees_too_few_gives_nothing() {
+fn handover_needs_a_majority_and_a_drain_skips_the_settle_time() {
     let mut world = World::attached();
     world.set_view("a", |view| (view.acting, view.may_give) = (Some("b"), false));
     world.set_view("b", |view| view.acting = Some("b"));
-    world.pass(60 * SECOND);
+    world.advance(60 * SECOND);
     assert_eq!(world.fence("a"), Some(1), "a node without a majority should hand nothing over");
     world.set_view("a", |view| (view.may_give, view.leaving) = (true, true));
     world.settle();
@@ -295,20 +295,20 @@ fn who_leaves_does_not_wait_and_who_sees_too_few_gives_nothing() {
 }
 
 #[test]
-fn a_receiver_that_is_not_the_owner_any_more_declines_and_one_that_never_asks_is_given_up() {
+fn owner_keeps_the_worker_if_the_receiver_declines_or_never_asks() {
     let mut world = World::attached();
     world.set_view("a", |view| (view.acting, view.leaving) = (Some("b"), true));
     // `b` does not know of the change, so it redirects the worker back and requests no handover.
-    world.pass(GIVING_STEP_MAX + GIVING_PAUSE);
+    world.advance(GIVING_STEP_MAX + GIVING_PAUSE);
     assert_eq!(world.fence("a"), Some(1));
     let link = world.connect("b");
     world.automatic = false;
     world.settle();
     world.set_view("b", |view| view.acting = Some("b"));
     while world.deliver(link, To::Worker, Lane::Control) || world.deliver(link, To::Control, Lane::Control) {}
-    assert!(world.deliver_word("a", "b"), "b requests the worker");
+    assert!(world.deliver_peer_message("a", "b"), "b requests the worker");
     world.set_view("b", |view| view.acting = Some("a"));
-    assert!(world.deliver_word("b", "a"), "a offers");
+    assert!(world.deliver_peer_message("b", "a"), "a offers");
     world.settle();
     assert_eq!(world.fence("a"), Some(1), "an offer that is declined changes nothing");
     let task = phalanx_jobs::wire::TaskId(world.call("a", start()));
@@ -320,7 +320,7 @@ fn a_receiver_that_is_not_the_owner_any_more_declines_and_one_that_never_asks_is
 }
 
 #[test]
-fn who_asks_before_the_owner_knows_the_plan_gets_its_answer_when_it_does() {
+fn early_handover_request_is_served_once_the_owner_learns_the_plan() {
     let mut world = World::attached();
     world.connect("b");
     world.set_view("b", |view| view.acting = Some("b"));
@@ -332,7 +332,7 @@ fn who_asks_before_the_owner_knows_the_plan_gets_its_answer_when_it_does() {
 }
 
 #[test]
-fn a_token_opens_nothing_once_something_else_was_acknowledged() {
+fn token_is_refused_until_the_last_acknowledgement_arrives() {
     let mut world = World::attached();
     world.automatic = false;
     let task = phalanx_jobs::wire::TaskId(world.call("a", start()));
@@ -341,7 +341,7 @@ fn a_token_opens_nothing_once_something_else_was_acknowledged() {
     world.settle();
     world.connect("b");
     world.set_acting("b");
-    world.pass(SETTLE + 3 * SECOND);
+    world.advance(SETTLE + 3 * SECOND);
     world.handle_one("a");
     // Delay the acknowledgement, so that `b` has the offer before the worker knows `a`'s cursor.
     let link = world.links_of("a")[0];
@@ -349,7 +349,7 @@ fn a_token_opens_nothing_once_something_else_was_acknowledged() {
     world.settle();
     assert_eq!(world.fence("b"), None, "the last acknowledgement has not arrived");
     world.wires.get_mut(&link).unwrap().lanes.insert((To::Worker, Lane::Control), held);
-    world.pass(OFFER_RETRY);
+    world.advance(OFFER_RETRY);
     assert_eq!(world.fence("b"), Some(2));
     world.automatic = true;
     world.settle();
@@ -358,20 +358,20 @@ fn a_token_opens_nothing_once_something_else_was_acknowledged() {
 }
 
 #[test]
-fn a_link_that_was_left_stays_while_a_transfer_runs_over_it() {
+fn former_owners_link_stays_open_during_a_transfer() {
     let mut world = World::attached();
     let link = world.links_of("a")[0];
     world.worker.core.handle_transfer_begun(link);
     world.set_acting("b");
-    world.pass(SETTLE + 3 * LINGER);
+    world.advance(SETTLE + 3 * LINGER);
     assert!(world.hosts("b") && world.wires.contains_key(&link));
     world.worker.core.handle_transfer_ended(link);
-    world.pass(LINGER);
+    world.advance(LINGER);
     assert!(!world.wires.contains_key(&link));
 }
 
 #[test]
-fn on_a_shared_link_too_a_call_of_the_former_owner_waits_no_longer_than_the_linger() {
+fn former_owners_call_ends_after_the_linger_on_a_shared_link() {
     let mut world = World::new(Role::Control, Config::default());
     for control in ["a", "b"] {
         world.connect(control);
@@ -380,7 +380,7 @@ fn on_a_shared_link_too_a_call_of_the_former_owner_waits_no_longer_than_the_ling
     let [quick, slow] = [world.call("a", request()), world.call("a", request())];
     world.settle();
     world.set_acting("b");
-    world.pass(SETTLE + 3 * SECOND);
+    world.advance(SETTLE + 3 * SECOND);
     assert!(world.hosts("b"));
     world.answer(&quick);
     world.settle();
@@ -388,13 +388,13 @@ fn on_a_shared_link_too_a_call_of_the_former_owner_waits_no_longer_than_the_ling
         matches!(world.control("a").outcomes(&quick)[..], [Outcome::Done(_)]),
         "the reply should arrive over the former owner's link"
     );
-    world.pass(LINGER);
+    world.advance(LINGER);
     let lost = Outcome::Unknown(Reason::LinkLost);
     assert_eq!(world.control("a").outcomes(&slow), [&lost]);
 }
 
 #[test]
-fn a_state_that_is_too_large_for_a_checkpoint_travels_with_the_offer() {
+fn state_too_large_for_a_checkpoint_is_sent_with_the_offer() {
     let mut world = World::attached();
     world.checkpoints = false;
     let task = phalanx_jobs::wire::TaskId(world.call("a", start()));
@@ -405,17 +405,17 @@ fn a_state_that_is_too_large_for_a_checkpoint_travels_with_the_offer() {
         // The first move carries the state that a handler holds. The second carries a state that no handler
         // has loaded yet.
         world.set_acting(acting);
-        world.pass(SETTLE);
+        world.advance(SETTLE);
         assert!(world.hosts(acting));
     }
     world.emit(&task, bytes("2"));
     world.settle();
-    let restored = world.control("a").handed.last().and_then(|batch| batch.restore.clone());
+    let restored = world.control("a").dispatched.last().and_then(|batch| batch.restore.clone());
     assert_eq!(restored, Some(Some(bytes("1"))));
 }
 
 #[test]
-fn the_handlers_of_an_earlier_boot_are_told_that_it_is_lost() {
+fn handlers_learn_that_the_tasks_of_an_earlier_boot_are_lost() {
     let mut world = World::attached();
     let tasks = [world.call("a", start()), world.call("a", start())].map(phalanx_jobs::wire::TaskId);
     world.settle();
@@ -427,19 +427,19 @@ fn the_handlers_of_an_earlier_boot_are_told_that_it_is_lost() {
     world.restart_worker();
     world.connect("a");
     world.settle();
-    let told = world.control("a").told_end.clone();
-    assert_eq!(told, [(tasks[0].clone(), 2)], "the other handler has not returned");
+    let lost = world.control("a").lost_tasks.clone();
+    assert_eq!(lost, [(tasks[0].clone(), 2)], "the other handler has not returned");
     world.handle_one("a");
-    let told = world.control("a").told_end.clone();
+    let lost = world.control("a").lost_tasks.clone();
     assert_eq!(
-        told,
+        lost,
         [(tasks[0].clone(), 2), (tasks[1].clone(), 2)],
         "each gap should start after the last handled event"
     );
 }
 
 #[test]
-fn who_must_go_releases_what_it_still_has() {
+fn leaving_node_releases_its_remaining_workers() {
     let mut world = World::attached();
     world.set_view("a", |view| (view.acting, view.leaving) = (Some("b"), true));
     world.set_view("b", |view| view.acting = Some("b"));
@@ -450,7 +450,7 @@ fn who_must_go_releases_what_it_still_has() {
 }
 
 #[test]
-fn a_lost_link_is_said_at_once() {
+fn lost_link_is_reported_immediately() {
     let mut world = World::attached();
     let link = world.links_of("a")[0];
     world.cut(link, true, true);
@@ -467,48 +467,48 @@ fn a_lost_link_is_said_at_once() {
 }
 
 #[test]
-fn silence_ends_the_session_at_both_ends() {
+fn heartbeat_timeout_ends_the_session_at_both_ends() {
     for (worker_sees, control_sees) in [(false, false), (true, false), (false, true)] {
         let mut world = World::attached();
-        world.pass(60 * SECOND);
+        world.advance(60 * SECOND);
         assert!(world.hosts("a"), "heartbeats should keep the session alive");
         let link = world.links_of("a")[0];
         world.cut(link, worker_sees, control_sees);
         // The last heartbeat may already be one interval old.
-        world.pass(9 * SECOND);
+        world.advance(9 * SECOND);
         assert_eq!(world.hosts("a"), !control_sees);
         assert_eq!(world.worker.core.owner().is_some(), !worker_sees);
-        world.pass(6 * SECOND);
+        world.advance(6 * SECOND);
         assert!(!world.hosts("a") && world.worker.core.owner().is_none());
         assert!(world.wires.is_empty(), "both have closed their end");
     }
 }
 
 #[test]
-fn on_a_shared_link_sessions_come_and_go_and_the_link_stays() {
+fn shared_link_outlives_its_sessions() {
     let mut world = World::new(Role::Control, Config::default());
     let links = [world.connect("a"), world.connect("b")];
-    world.pass(60 * SECOND);
+    world.advance(60 * SECOND);
     assert_eq!(world.fence("a"), Some(1));
     world.set_acting("b");
-    world.pass(60 * SECOND);
+    world.advance(60 * SECOND);
     assert_eq!((world.fence("a"), world.fence("b")), (None, Some(2)));
     world.set_acting("a");
-    world.pass(60 * SECOND);
+    world.advance(60 * SECOND);
     assert_eq!((world.fence("a"), world.fence("b")), (Some(3), None), "a retired session opens again");
     assert_eq!(world.wires.keys().copied().collect::<Vec<_>>(), links);
 }
 
 #[test]
-fn while_nobody_owns_anything_what_is_there_stays() {
+fn worker_stays_while_there_is_no_acting_owner() {
     let mut world = World::attached();
     world.set_view("a", |view| view.acting = None);
-    world.pass(60 * SECOND);
+    world.advance(60 * SECOND);
     assert_eq!(world.fence("a"), Some(1));
 }
 
 #[test]
-fn a_lower_fence_than_the_known_one_is_not_believed() {
+fn fence_not_above_the_known_one_is_rejected() {
     let mut world = World::attached();
     let link = world.links_of("a")[0];
     world.cut(link, true, true);
@@ -526,7 +526,7 @@ fn a_lower_fence_than_the_known_one_is_not_believed() {
 }
 
 #[test]
-fn a_copy_of_an_offer_that_was_taken_is_not_declined() {
+fn duplicate_of_an_accepted_offer_is_not_declined() {
     let mut world = World::attached();
     let task = phalanx_jobs::wire::TaskId(world.call("a", start()));
     world.settle();
@@ -540,20 +540,20 @@ fn a_copy_of_an_offer_that_was_taken_is_not_declined() {
     };
     world.set_view("b", |view| view.acting = Some("b"));
     exchange(&mut world);
-    assert!(world.deliver_word("a", "b"), "b requests the worker");
+    assert!(world.deliver_peer_message("a", "b"), "b requests the worker");
     // `b` repeats its request while the offer is in flight, so a duplicate offer follows.
     world.jump(phalanx_jobs::CLAIM_RETRY);
     exchange(&mut world);
     world.set_view("a", |view| (view.acting, view.leaving) = (Some("b"), true));
     world.emit(&task, bytes("1"));
     while world.deliver(link_of_a, To::Control, Lane::Event) {}
-    assert!(world.deliver_word("b", "a"), "a offers");
+    assert!(world.deliver_peer_message("b", "a"), "a offers");
     exchange(&mut world);
     assert!(world.hosts("b"), "b should host the worker before a learns of it");
-    assert!(world.deliver_word("a", "b"), "b requests the worker again");
-    assert!(world.deliver_word("b", "a"), "a offers again");
-    world.deliver_word("a", "b");
-    assert_eq!(world.control("a").hand.len(), 0, "a should not handle events that b will handle");
+    assert!(world.deliver_peer_message("a", "b"), "b requests the worker again");
+    assert!(world.deliver_peer_message("b", "a"), "a offers again");
+    world.deliver_peer_message("a", "b");
+    assert_eq!(world.control("a").pending_batches.len(), 0, "a should not handle events that b will handle");
     world.automatic = true;
     world.settle();
     assert_eq!(world.history.missing(world.worker.boot.generation), []);

@@ -20,8 +20,8 @@ enum Action {
     /// Delivers this many frames, each from a randomly chosen lane.
     Deliver(Index, usize),
     /// Delivers one handover message to this control node.
-    Word(usize),
-    LoseWords,
+    PeerMessage(usize),
+    LosePeerMessages,
     Connect(usize),
     Cut(Index, bool, bool),
     Crash(usize),
@@ -68,11 +68,11 @@ fn call_kind() -> impl Strategy<Value = CallKind> {
 }
 
 /// Generates actions that are not faults, under which no event may be handled twice.
-fn calm() -> impl Strategy<Value = Action> {
+fn fault_free_action() -> impl Strategy<Value = Action> {
     prop_oneof![
         16 => (any::<Index>(), 1usize..4).prop_map(|(at, count)| Action::Deliver(at, count)),
         10 => (any::<Index>(), 4usize..40).prop_map(|(at, count)| Action::Deliver(at, count)),
-        10 => (0usize..2).prop_map(Action::Word),
+        10 => (0usize..2).prop_map(Action::PeerMessage),
         3 => (0usize..2).prop_map(Action::Connect),
         2 => (0usize..2).prop_map(|acting| Action::View(None, acting, false)),
         10 => (any::<Index>(), 0usize..200, 1usize..12)
@@ -90,10 +90,10 @@ fn calm() -> impl Strategy<Value = Action> {
 
 fn action() -> impl Strategy<Value = Action> {
     prop_oneof![
-        100 => calm(),
+        100 => fault_free_action(),
         2 => (any::<Index>(), any::<bool>(), any::<bool>()).prop_map(|(at, worker, control)| Action::Cut(at, worker, control)),
         1 => (0usize..2).prop_map(Action::Crash),
-        1 => Just(Action::LoseWords),
+        1 => Just(Action::LosePeerMessages),
         1 => Just(Action::RestartWorker),
         2 => (0usize..2).prop_map(Action::OutOfReach),
         2 => (prop::option::of(0usize..2), 0usize..2, any::<bool>())
@@ -104,13 +104,13 @@ fn action() -> impl Strategy<Value = Action> {
 
 /// Every call made so far.
 #[derive(Default)]
-struct Made {
-    calls: Vec<Called>,
+struct CallLog {
+    calls: Vec<LoggedCall>,
 }
 
 /// A call with the generation that it was first addressed to. A retry keeps that generation.
 #[derive(Clone)]
-struct Called {
+struct LoggedCall {
     id: CallId,
     generation: Generation,
     verb: Verb,
@@ -120,22 +120,22 @@ fn pick<T: Clone>(from: &[T], at: Index) -> Option<T> {
     (!from.is_empty()).then(|| at.get(from).clone())
 }
 
-fn step(world: &mut World, made: &mut Made, action: Action) {
+fn step(world: &mut World, log: &mut CallLog, action: Action) {
     match action {
         Action::Deliver(at, count) => {
-            for turn in 0..count {
+            for round in 0..count {
                 let waiting = world.waiting();
                 let Some((link, to, lane)) = pick(&waiting, at) else { break };
                 // Vary the lane in each round, deterministically for replays.
                 let (link, to, lane) = waiting
-                    .get((at.index(usize::MAX) / (turn + 1)) % waiting.len())
+                    .get((at.index(usize::MAX) / (round + 1)) % waiting.len())
                     .copied()
                     .unwrap_or((link, to, lane));
                 world.deliver(link, to, lane);
             }
         }
-        Action::Word(to) => drop(world.deliver_word(NAMES[to], NAMES[1 - to])),
-        Action::LoseWords => world.words.clear(),
+        Action::PeerMessage(to) => drop(world.deliver_peer_message(NAMES[to], NAMES[1 - to])),
+        Action::LosePeerMessages => world.peer_messages.clear(),
         Action::Connect(control) => {
             // A worker does not dial a node that it is already connected to.
             if world.links_of(NAMES[control]).is_empty() {
@@ -162,13 +162,13 @@ fn step(world: &mut World, made: &mut Made, action: Action) {
             });
         }
         Action::Time(milliseconds) => world.jump(Duration::from_millis(milliseconds)),
-        by_users => work(world, made, by_users),
+        user_action => apply_user_action(world, log, user_action),
     }
     assert!(!world.worker.core.status().runs_requests() || world.worker.core.owner().is_some());
 }
 
 /// Applies an action of a handler or a caller.
-fn work(world: &mut World, made: &mut Made, action: Action) {
+fn apply_user_action(world: &mut World, log: &mut CallLog, action: Action) {
     match action {
         Action::Emit(at, length, count) => {
             let tasks: Vec<TaskId> = world.worker.tasks.iter().cloned().collect();
@@ -194,29 +194,30 @@ fn work(world: &mut World, made: &mut Made, action: Action) {
             }
         }
         Action::Call(control, kind, at, seconds) => {
-            let verb = verb(world, made, kind, at);
+            let verb = verb(world, log, kind, at);
             let id = world.call_within(NAMES[control], verb.clone(), Duration::from_secs(seconds));
-            made.calls.push(Called { id, generation: world.worker.boot.generation, verb });
+            log.calls.push(LoggedCall { id, generation: world.worker.boot.generation, verb });
         }
         Action::Repeat(control, at) => {
-            let idle =
-                |called: &&Called| !world.controls.values().any(|control| control.open.contains(&called.id));
-            let ended: Vec<Called> = made.calls.iter().filter(idle).cloned().collect();
-            if let Some(Called { id, generation, verb }) = pick(&ended, at) {
+            let idle = |called: &&LoggedCall| {
+                !world.controls.values().any(|control| control.open.contains(&called.id))
+            };
+            let ended: Vec<LoggedCall> = log.calls.iter().filter(idle).cloned().collect();
+            if let Some(LoggedCall { id, generation, verb }) = pick(&ended, at) {
                 let call = ProxyCall { generation, ..world.proxy_call(id, verb, Duration::from_secs(10)) };
-                world.enter(NAMES[control], call);
+                world.submit(NAMES[control], call);
             }
         }
         Action::Cancel(control, at) => {
-            if let Some(called) = pick(&made.calls, at) {
+            if let Some(called) = pick(&log.calls, at) {
                 world.cancel(NAMES[control], &called.id);
             }
         }
-        by_the_network => panic!("{by_the_network:?} is not an action of a handler or caller"),
+        other => panic!("{other:?} is not an action of a handler or caller"),
     }
 }
 
-fn verb(world: &World, made: &Made, kind: CallKind, at: Index) -> Verb {
+fn verb(world: &World, log: &CallLog, kind: CallKind, at: Index) -> Verb {
     let tasks: Vec<TaskId> = world.worker.tasks.iter().cloned().collect();
     let task = pick(&tasks, at);
     match (kind, task) {
@@ -226,8 +227,8 @@ fn verb(world: &World, made: &Made, kind: CallKind, at: Index) -> Verb {
         (CallKind::StartBound, _) => start_with(OnDisconnect::StopAfter { milliseconds: 4_000 }),
         (CallKind::Command, Some(task)) => {
             let stream = CommandStream(task.0.clone());
-            let of_task = |verb: &Verb| matches!(verb, Verb::Command { task: of, .. } if *of == task);
-            let sequence = made.calls.iter().filter(|called| of_task(&called.verb)).count() as u64;
+            let of_task = |verb: &Verb| matches!(verb, Verb::Command { task: target, .. } if *target == task);
+            let sequence = log.calls.iter().filter(|called| of_task(&called.verb)).count() as u64;
             command(&task, &stream, sequence)
         }
         (CallKind::Output, Some(task)) => output(&task),
@@ -238,14 +239,14 @@ fn verb(world: &World, made: &Made, kind: CallKind, at: Index) -> Verb {
 
 /// Ends the faults and advances the clock. Then asserts that the worker has one owner, every event is handled
 /// and every call has an outcome.
-fn calm_down(world: &mut World, acting: usize) {
+fn assert_recovers(world: &mut World, acting: usize) {
     let (acting, other) = (NAMES[acting], NAMES[1 - acting]);
     world.set_acting(acting);
     world.automatic = true;
-    world.bury_dead_links();
+    world.close_dead_links();
     for _ in 0..120 {
-        world.pass(Duration::from_secs(1));
-        world.bury_dead_links();
+        world.advance(Duration::from_secs(1));
+        world.close_dead_links();
         // Approximate the worker's search for an owner: dial every node that it is not connected to.
         let shared = world.role == Role::Control;
         if world.worker.core.owner().is_none() || shared {
@@ -261,12 +262,12 @@ fn calm_down(world: &mut World, acting: usize) {
     assert_eq!(world.history.missing(world.worker.boot.generation), []);
     for control in world.controls.values() {
         assert!(control.open.is_empty(), "calls without an outcome: {:?}", control.open);
-        assert!(control.hand.is_empty());
+        assert!(control.pending_batches.is_empty());
     }
     assert!(world.worker.requests.is_empty() || world.worker.core.poll_timeout().is_some());
 }
 
-fn live(role: Role, actions: Vec<Action>, acting: usize) -> World {
+fn run_actions(role: Role, actions: Vec<Action>, acting: usize) -> World {
     let config = Config {
         running_requests_max: 3,
         tasks_max: 3,
@@ -278,14 +279,14 @@ fn live(role: Role, actions: Vec<Action>, acting: usize) -> World {
     world.automatic = false;
     // Cover both wire version 1 and version 3.
     world.wire = if actions.len().is_multiple_of(2) { 3 } else { 1 };
-    let mut made = Made::default();
+    let mut log = CallLog::default();
     for name in NAMES {
         world.connect(name);
     }
     for action in actions {
-        step(&mut world, &mut made, action);
+        step(&mut world, &mut log, action);
     }
-    calm_down(&mut world, acting);
+    assert_recovers(&mut world, acting);
     world
 }
 
@@ -297,20 +298,20 @@ proptest! {
     })]
 
     #[test]
-    fn promises_hold_through_faults(
+    fn properties_hold_through_faults(
         shared: bool,
         actions in prop::collection::vec(action(), 1..250),
         acting in 0usize..2,
     ) {
-        live(if shared { Role::Control } else { Role::Worker }, actions, acting);
+        run_actions(if shared { Role::Control } else { Role::Worker }, actions, acting);
     }
 
     #[test]
-    fn graceful_moves_lose_and_repeat_nothing(
+    fn handovers_lose_and_repeat_no_event(
         shared: bool,
-        actions in prop::collection::vec(calm(), 1..250),
+        actions in prop::collection::vec(fault_free_action(), 1..250),
         acting in 0usize..2,
     ) {
-        live(if shared { Role::Control } else { Role::Worker }, actions, acting);
+        run_actions(if shared { Role::Control } else { Role::Worker }, actions, acting);
     }
 }

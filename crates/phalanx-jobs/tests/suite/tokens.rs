@@ -22,8 +22,10 @@ fn offered() -> (World, LinkNumber, HandoverToken) {
     world.set_view("a", |view| (view.acting, view.leaving) = (Some("b"), true));
     world.set_view("b", |view| view.acting = Some("b"));
     while world.deliver(link, To::Worker, Lane::Control) || world.deliver(link, To::Control, Lane::Control) {}
-    assert!(world.deliver_word("a", "b"), "b requests the worker");
-    let Some(Message::Offer(offer)) = world.words[&("b", "a")].front() else { panic!("{:?}", world.words) };
+    assert!(world.deliver_peer_message("a", "b"), "b requests the worker");
+    let Some(Message::Offer(offer)) = world.peer_messages[&("b", "a")].front() else {
+        panic!("{:?}", world.peer_messages)
+    };
     let token = HandoverToken::decode(&offer.token).expect("the offer should contain a valid token");
     (world, link, token)
 }
@@ -42,10 +44,10 @@ fn refusal(world: &mut World, link: LinkNumber, token: Bytes) -> Option<Nack> {
     let now = world.now;
     let core = &mut world.worker.core;
     core.handle_frame(now, link, Lane::Control, &frame).expect("a claim should be admitted at any time");
-    let said = std::iter::from_fn(|| core.poll_transmit())
+    let sent = std::iter::from_fn(|| core.poll_transmit())
         .filter(|transmit| transmit.link == link)
         .map(|transmit| Message::from_frame(&transmit.frame).expect("a core should send valid messages"));
-    match said.collect::<Vec<_>>().swap_remove(0) {
+    match sent.collect::<Vec<_>>().swap_remove(0) {
         Message::Nack(nack) => Some(nack),
         Message::Attached(_) => None,
         other => panic!("{other:?} is not a response to a claim"),
@@ -53,7 +55,7 @@ fn refusal(world: &mut World, link: LinkNumber, token: Bytes) -> Option<Nack> {
 }
 
 #[test]
-fn a_token_is_refused_unless_all_of_it_is_so() {
+fn token_is_refused_unless_every_field_matches() {
     let (mut world, link, valid) = offered();
     assert_eq!(valid.worker, node("w"));
     assert_eq!((valid.generation, valid.fence), (world.worker.boot.generation, Fence(1)));
@@ -78,8 +80,8 @@ fn a_token_is_refused_unless_all_of_it_is_so() {
             "a token {what} should be refused"
         );
     }
-    for nonsense in [Bytes::new(), valid.encode().slice(1..), bytes("a token")] {
-        assert!(refusal(&mut world, link, nonsense).is_some());
+    for malformed in [Bytes::new(), valid.encode().slice(1..), bytes("a token")] {
+        assert!(refusal(&mut world, link, malformed).is_some());
     }
     // The refused tokens have not invalidated the real one.
     assert_eq!(refusal(&mut world, link, valid.encode()), None);
@@ -88,7 +90,7 @@ fn a_token_is_refused_unless_all_of_it_is_so() {
 }
 
 #[test]
-fn a_token_that_somebody_else_brings_is_refused() {
+fn token_from_another_claimant_is_refused() {
     let (mut world, _, token) = offered();
     // Even the owner `a`, on its own link, cannot use a token that names `b`.
     let own = world.links_of("a")[0];
@@ -96,13 +98,13 @@ fn a_token_that_somebody_else_brings_is_refused() {
 }
 
 #[test]
-fn a_token_of_a_boot_that_is_over_opens_nothing() {
+fn token_of_an_earlier_boot_is_refused() {
     let (mut world, _, token) = offered();
     world.restart_worker();
     // Give the new boot an owner under the same fence as in the token.
     world.set_view("b", |view| view.acting = Some("a"));
     world.set_view("a", |view| (view.acting, view.leaving) = (Some("a"), false));
-    world.words.clear();
+    world.peer_messages.clear();
     world.connect("a");
     let link = world.connect("b");
     world.settle();
@@ -111,12 +113,16 @@ fn a_token_of_a_boot_that_is_over_opens_nothing() {
 }
 
 #[test]
-fn an_offer_of_a_boot_that_is_over_is_declined_with_its_states() {
+fn offer_for_an_earlier_boot_is_declined_with_its_states() {
     let (mut world, ..) = offered();
     world.restart_worker();
     world.connect("b");
-    assert!(world.deliver_word("b", "a"), "the offer for the previous boot arrives");
-    assert!(matches!(world.words[&("a", "b")].back(), Some(Message::Declined(_))), "{:?}", world.words);
+    assert!(world.deliver_peer_message("b", "a"), "the offer for the previous boot arrives");
+    assert!(
+        matches!(world.peer_messages[&("a", "b")].back(), Some(Message::Declined(_))),
+        "{:?}",
+        world.peer_messages
+    );
     world.automatic = true;
     world.settle();
     // `b` claims the unowned worker, and its handlers start without a state.
@@ -125,12 +131,12 @@ fn an_offer_of_a_boot_that_is_over_is_declined_with_its_states() {
     world.settle();
     world.emit(&task, bytes("1"));
     world.settle();
-    let restored = world.control("b").handed.last().and_then(|batch| batch.restore.clone());
+    let restored = world.control("b").dispatched.last().and_then(|batch| batch.restore.clone());
     assert_eq!(restored, None, "no state should be restored from another boot");
 }
 
 #[test]
-fn an_offer_that_is_too_old_is_not_used_and_made_anew() {
+fn expired_offer_is_not_used_and_is_made_again() {
     let mut world = World::attached();
     world.automatic = false;
     let task = TaskId(world.call("a", start()));
@@ -167,7 +173,7 @@ fn an_offer_that_is_too_old_is_not_used_and_made_anew() {
     world.automatic = true;
     world.settle();
     assert_eq!(world.fence("a"), Some(1));
-    world.pass(GIVING_STEP_MAX + GIVING_PAUSE);
+    world.advance(GIVING_STEP_MAX + GIVING_PAUSE);
     assert_eq!((world.fence("a"), world.fence("b")), (None, Some(2)));
     assert_eq!(world.history.handled(world.worker.boot.generation, &task), [1]);
     assert_eq!(world.control("b").redelivered, 0);

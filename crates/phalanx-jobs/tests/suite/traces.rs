@@ -35,7 +35,7 @@ fn trace(span: u8) -> TraceParent {
 }
 
 impl Pair {
-    fn speaking(wire: u16) -> Self {
+    fn with_wire_version(wire: u16) -> Self {
         let view = View {
             me: "a",
             acting: Some("a"),
@@ -62,13 +62,13 @@ impl Pair {
         pair.worker.handle_wire(LINK, wire);
         pair.control.handle_link(pair.now, WorkerLink { link: LINK, boot: boot("w"), role: Role::Worker });
         pair.control.handle_wire(LINK, wire);
-        pair.carry();
+        pair.exchange_frames();
         pair.worker_events();
         pair
     }
 
     /// Delivers frames in both directions until neither core has any to send.
-    fn carry(&mut self) {
+    fn exchange_frames(&mut self) {
         loop {
             if let Some(sent) = self.control.poll_transmit() {
                 self.worker.handle_frame(self.now, LINK, sent.lane, &sent.frame).unwrap();
@@ -93,7 +93,7 @@ impl Pair {
             None => self.control.handle_call(self.now, &node("w"), call),
             Some(trace) => self.control.handle_traced_call(self.now, &node("w"), call, trace),
         }
-        self.carry();
+        self.exchange_frames();
         id
     }
 
@@ -103,8 +103,8 @@ impl Pair {
     }
 
     /// Handles the pending batches, and returns the sequence number and trace of each traced event.
-    fn handed(&mut self) -> Vec<(u64, TraceParent)> {
-        self.carry();
+    fn handled_traces(&mut self) -> Vec<(u64, TraceParent)> {
+        self.exchange_frames();
         let mut traces = Vec::new();
         while let Some(event) = self.control.poll_event() {
             if let ControlEvent::Handle(batch) = event {
@@ -119,8 +119,8 @@ impl Pair {
 }
 
 #[test]
-fn a_request_belongs_to_its_trace_until_it_is_answered() {
-    let mut pair = Pair::speaking(5);
+fn request_keeps_its_trace_until_it_is_answered() {
+    let mut pair = Pair::with_wire_version(5);
     let verb = || Verb::Request { class: class(), body: Bytes::new() };
     let (traced, plain) = (pair.call(verb(), Some(trace(1))), pair.call(verb(), None));
     assert_eq!((pair.worker.trace_of(&traced), pair.worker.trace_of(&plain)), (Some(trace(1)), None));
@@ -131,8 +131,8 @@ fn a_request_belongs_to_its_trace_until_it_is_answered() {
 }
 
 #[test]
-fn events_carry_the_trace_of_their_task_or_the_one_that_they_are_given() {
-    let mut pair = Pair::speaking(5);
+fn events_carry_their_own_trace_or_that_of_their_task() {
+    let mut pair = Pair::with_wire_version(5);
     let (traced, plain) = (pair.start(Some(trace(1))), pair.start(None));
     // The task's start has its own span.
     pair.worker.set_trace(&traced.0, trace(2));
@@ -140,26 +140,26 @@ fn events_carry_the_trace_of_their_task_or_the_one_that_they_are_given() {
     pair.worker.handle_traced_emit(&traced, Bytes::new(), trace(3));
     pair.worker.handle_emit(&plain, Bytes::new());
     pair.worker.handle_task_end(pair.now, &traced, TaskEnd::Stopped);
-    let mut handed = pair.handed();
-    handed.extend(pair.handed());
-    assert_eq!(handed, [(1, trace(2)), (2, trace(3)), (3, trace(2))]);
+    let mut traces = pair.handled_traces();
+    traces.extend(pair.handled_traces());
+    assert_eq!(traces, [(1, trace(2)), (2, trace(3)), (3, trace(2))]);
     assert_eq!(pair.worker.trace_of(&traced.0), None);
 }
 
 #[test]
-fn an_end_that_knows_no_traces_gets_everything_else() {
-    let mut pair = Pair::speaking(4);
+fn peer_without_trace_support_gets_untraced_calls_and_events() {
+    let mut pair = Pair::with_wire_version(4);
     let task = pair.start(Some(trace(1)));
     let events = pair.worker_events();
     assert!(events.iter().any(|event| matches!(event, WorkerEvent::RunTask { .. })), "{events:?}");
     assert_eq!(pair.worker.trace_of(&task.0), None);
     pair.worker.handle_traced_emit(&task, Bytes::new(), trace(3));
-    assert_eq!(pair.handed(), []);
+    assert_eq!(pair.handled_traces(), []);
 }
 
 #[test]
-fn a_frame_that_names_no_trace_ends_the_link() {
-    let mut pair = Pair::speaking(5);
+fn traced_frame_with_an_invalid_trace_closes_the_link() {
+    let mut pair = Pair::with_wire_version(5);
     pair.start(Some(trace(1)));
     let frame = phalanx_jobs::wire::Frame { kind: 42, body: vec![0; 60].into() };
     pair.control.handle_frame(pair.now, LINK, phalanx_base::Lane::Event, &frame);

@@ -46,16 +46,16 @@ fn recorded() -> Vec<Frame> {
         .chain(RECORDED_TRACED.lines())
         .filter(|line| !line.starts_with('#'))
         .map(|line| {
-            let mut words = line.split(' ');
-            let kind = unhex(words.next().expect("each line of the vectors should have a kind"))[0];
-            Frame { kind, body: unhex(words.next().expect("each line of the vectors should have a body")) }
+            let mut fields = line.split(' ');
+            let kind = unhex(fields.next().expect("each line of the vectors should have a kind"))[0];
+            Frame { kind, body: unhex(fields.next().expect("each line of the vectors should have a body")) }
         })
         .collect()
 }
 
 /// Changing any byte requires a new wire version, with a new vector file next to the old ones.
 #[test]
-fn the_wire_is_what_it_was() {
+fn frames_match_the_recorded_vectors() {
     let mut frames = samples::frames();
     frames.extend(samples::later().iter().map(Message::to_frame));
     frames.push(Opening::Topics.to_frame());
@@ -70,7 +70,7 @@ fn the_wire_is_what_it_was() {
 }
 
 #[test]
-fn what_was_recorded_decodes() {
+fn recorded_vectors_decode() {
     let decoded: Vec<Message> =
         recorded().iter().filter_map(|frame| Message::from_frame(frame).ok()).collect();
     assert_eq!(decoded, [samples::messages(), samples::later()].concat());
@@ -98,7 +98,7 @@ fn what_was_recorded_decodes() {
 }
 
 #[test]
-fn a_frame_within_a_trace_is_the_plain_one_behind_its_name() {
+fn traced_frame_is_the_trace_followed_by_the_plain_frame() {
     let plain = [samples::messages(), samples::later()].concat();
     for frame in samples::traced() {
         let opened = TracedFrame::open(&frame).unwrap();
@@ -117,7 +117,7 @@ fn a_frame_within_a_trace_is_the_plain_one_behind_its_name() {
 }
 
 #[test]
-fn news_beyond_their_bounds_are_known_as_such() {
+fn news_beyond_the_limits_is_detected() {
     let [Published { origin, .. }, ..] = &samples::published()[..] else {
         panic!("the samples should not be empty")
     };
@@ -150,7 +150,7 @@ fn each_kind_and_each_reason_is_recorded() {
 }
 
 #[test]
-fn the_rules_of_the_table_are_what_they_were() {
+fn frame_rules_are_unchanged() {
     let rules: Vec<(u8, u8, bool, usize)> = FRAME_RULES
         .iter()
         .map(|rule| (rule.kind as u8, rule.lane.code(), rule.fenced, rule.bytes_max))
@@ -213,7 +213,7 @@ fn session() -> Session {
 }
 
 #[test]
-fn a_frame_over_its_cap_is_refused_before_it_is_decoded() {
+fn oversized_frame_is_refused_before_it_is_decoded() {
     #[allow(clippy::disallowed_methods, reason = "any instant will do")]
     let now = Instant::now();
     for rule in FRAME_RULES.iter().filter(|rule| rule.direction == Direction::ToWorker) {
@@ -225,13 +225,13 @@ fn a_frame_over_its_cap_is_refused_before_it_is_decoded() {
 }
 
 #[test]
-fn a_length_that_lies_allocates_nothing() {
+fn bogus_length_allocates_nothing() {
     // A snapshot whose node name claims to have 2^63 bytes, and an attach with as many standbys.
-    let lying = [0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f];
+    let bogus_length = [0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f];
     let mut snapshot = vec![5];
-    snapshot.extend(lying);
+    snapshot.extend(bogus_length);
     let mut attach = vec![1, 0, 0, 0];
-    attach.extend(lying);
+    attach.extend(bogus_length);
     for (kind, body) in [(Kind::TaskSnapshot, snapshot), (Kind::Attach, attach)] {
         let frame = Frame { kind: kind as u8, body: body.into() };
         assert_eq!(Message::from_frame(&frame), Err(DecodeError::Body(kind)));
@@ -239,7 +239,7 @@ fn a_length_that_lies_allocates_nothing() {
 }
 
 /// Returns a standby with the longest valid name and the largest valid address list.
-fn greatest_standby() -> Standby {
+fn largest_standby() -> Standby {
     let host = format!("{}.{}.{}.{}", "a".repeat(63), "b".repeat(63), "c".repeat(63), "d".repeat(61));
     let address: phalanx_base::Address = format!("phalanx://{host}:65535;transport=quic")
         .parse()
@@ -249,7 +249,7 @@ fn greatest_standby() -> Standby {
     Standby { node: samples::node(&"n".repeat(64)), addresses }
 }
 
-fn greatest_labels() -> phalanx_base::Labels {
+fn largest_labels() -> phalanx_base::Labels {
     let items: Vec<String> = (10..73).map(|number| format!("i{number};{}", "k".repeat(60))).collect();
     let labels: phalanx_base::Labels =
         items.join(",").parse().expect("the labels should be within their limits");
@@ -259,20 +259,20 @@ fn greatest_labels() -> phalanx_base::Labels {
 
 /// Builds the largest message of each kind that a correct node can send.
 #[test]
-fn the_greatest_messages_are_within_their_caps() {
+fn largest_messages_fit_their_frame_limits() {
     let id = |sequence| CallId {
         caller: Boot { node: samples::node(&"n".repeat(64)), generation: Generation::from_u64(u64::MAX) },
         sequence,
     };
     let (task, fence) = (TaskId(id(u64::MAX)), Fence(u64::MAX));
-    let owner = greatest_standby();
+    let owner = largest_standby();
     let standbys = vec![owner.clone(); 3];
     let class = ClassId { name: "c".repeat(CLASS_NAME_BYTES_MAX).into(), version: u32::MAX };
     let (job, name) = ("j".repeat(JOB_NAME_BYTES_MAX), "i".repeat(INSTANCE_NAME_BYTES_MAX));
     let instance = Instance::new(job, name, u64::MAX).expect("the names should be within their limits");
     let payload = Bytes::from(vec![0; PAYLOAD_BYTES_MAX]);
     let checkpoint = Some(Bytes::from(vec![0; CHECKPOINT_BYTES_MAX]));
-    let labels = greatest_labels();
+    let labels = largest_labels();
     let (roster, node) = (RosterVersion(u64::MAX), samples::node(&"n".repeat(64)));
     let generation = Generation::from_u64(u64::MAX);
     let command = Verb::Command {
@@ -339,8 +339,8 @@ fn the_greatest_messages_are_within_their_caps() {
     ];
     let frames = messages.iter().map(Message::to_frame).chain(fetches.iter().map(Opening::to_frame));
     for frame in frames {
-        let most = rule(frame.kind).unwrap().bytes_max;
-        assert!(frame.body.len() <= most, "kind {}: {} of {most}", frame.kind, frame.body.len());
+        let limit = rule(frame.kind).unwrap().bytes_max;
+        assert!(frame.body.len() <= limit, "kind {}: {} of {limit}", frame.kind, frame.body.len());
     }
     let failed = TransferReply::Failed("w".repeat(phalanx_jobs::REASON_TEXT_BYTES_MAX)).to_frame();
     assert!(failed.body.len() <= rule(failed.kind).unwrap().bytes_max);
@@ -357,7 +357,7 @@ proptest! {
     }
 
     #[test]
-    fn what_is_longer_or_shorter_is_refused(message in strategies::message(), more in 1usize..4, cut in 1usize..20) {
+    fn padded_or_truncated_message_is_refused(message in strategies::message(), more in 1usize..4, cut in 1usize..20) {
         let frame = message.to_frame();
         let longer = [&frame.body[..], &vec![0; more]].concat();
         let refused = Err(DecodeError::Body(message.kind()));
@@ -383,7 +383,7 @@ proptest! {
 
     /// Random bytes and corrupted messages are either refused or decode to a message that round-trips.
     #[test]
-    fn any_bytes_are_a_message_or_refused(
+    fn arbitrary_bytes_decode_or_are_refused(
         kind in prop_oneof![any::<u8>(), prop::sample::select(FRAME_RULES.to_vec()).prop_map(|rule| rule.kind as u8)],
         noise in prop::collection::vec(any::<u8>(), 0..200),
     ) {
@@ -391,7 +391,7 @@ proptest! {
     }
 
     #[test]
-    fn a_message_with_changed_bytes_is_a_message_or_refused(
+    fn corrupted_message_decodes_or_is_refused(
         message in strategies::message(),
         changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..6),
     ) {

@@ -122,7 +122,7 @@ fn event_bodies() -> Vec<EventBody> {
     bodies
 }
 
-fn of_ownership() -> Vec<Message> {
+fn ownership_messages() -> Vec<Message> {
     let (fence, roster) = (Fence(5), RosterVersion(70));
     let labels: phalanx_base::Labels = "core;group=group1".parse().expect("samples are well-formed");
     let mut messages: Vec<Message> = vec![
@@ -181,7 +181,7 @@ fn of_ownership() -> Vec<Message> {
     messages
 }
 
-fn of_work() -> Vec<Message> {
+fn work_messages() -> Vec<Message> {
     let (fence, generation) = (Fence(5), Generation::from_u64(0x0190_ffff_0000_1111));
     let worker = node("camera-7");
     let mut messages: Vec<Message> = vec![
@@ -210,11 +210,11 @@ fn of_work() -> Vec<Message> {
     let hostings =
         [Hosting::Unknown, Hosting::NotConnected, Hosting::Between, Hosting::Hosted { fence, generation }];
     messages.extend(hostings.map(|hosting| Located { worker: worker.clone(), hosting }.into()));
-    messages.extend(between_controls());
+    messages.extend(peer_messages());
     messages
 }
 
-fn between_controls() -> Vec<Message> {
+fn peer_messages() -> Vec<Message> {
     let (worker, generation, fence) =
         (node("camera-7"), Generation::from_u64(0x0190_ffff_0000_1111), Fence(5));
     let token = HandoverToken {
@@ -256,8 +256,8 @@ fn between_controls() -> Vec<Message> {
 
 /// Returns every message of wire version 1.
 pub(crate) fn messages() -> Vec<Message> {
-    let mut messages = of_ownership();
-    messages.extend(of_work());
+    let mut messages = ownership_messages();
+    messages.extend(work_messages());
     messages
 }
 
@@ -270,8 +270,8 @@ pub(crate) fn later() -> Vec<Message> {
 /// Returns the topic frames exchanged between a worker and its control node.
 pub(crate) fn topics() -> Vec<TopicsPiece> {
     let ping = TopicsSays::Bytes(Bytes::from_static(&[0xC0, 0]));
-    let says = [(7, ping), (300, TopicsSays::End), (7, TopicsSays::Room(1 << 20))];
-    says.into_iter().map(|(client, says)| TopicsPiece { client, says }).collect()
+    let payloads = [(7, ping), (300, TopicsSays::End), (7, TopicsSays::Room(1 << 20))];
+    payloads.into_iter().map(|(client, payloads)| TopicsPiece { client, says: payloads }).collect()
 }
 
 /// Returns a sample trace parent.
@@ -281,13 +281,13 @@ pub(crate) fn trace() -> TraceParent {
 
 /// Returns one frame of each kind that carries a trace.
 pub(crate) fn traced() -> Vec<Frame> {
-    let of = |message: &Message| match message {
+    let to_traced = |message: &Message| match message {
         Message::Call(call) => Some(call.to_traced_frame(&trace())),
         Message::Event(event) => Some(event.to_traced_frame(&trace())),
         Message::Forward(forward) => Some(forward.to_traced_frame(&trace())),
         _ => None,
     };
-    let all: Vec<Frame> = messages().iter().filter_map(of).collect();
+    let all: Vec<Frame> = messages().iter().filter_map(to_traced).collect();
     let first = |kind: Kind| all.iter().find(|frame| frame.kind == kind as u8).cloned();
     let mut frames: Vec<Frame> =
         [Kind::TracedCall, Kind::TracedEvent, Kind::TracedForward].into_iter().filter_map(first).collect();

@@ -145,7 +145,7 @@ fn hosting() -> impl Strategy<Value = Hosting> {
     ]
 }
 
-fn of_ownership() -> impl Strategy<Value = Message> {
+fn ownership_messages() -> impl Strategy<Value = Message> {
     prop_oneof![
         (roster(), fence(), option::of(node()), option::of(body()), vec(standby(), 0..4)).prop_map(
             |(roster, last_fence, sees_down, handover_token, standbys)| {
@@ -179,7 +179,7 @@ fn of_ownership() -> impl Strategy<Value = Message> {
     ]
 }
 
-fn of_work() -> impl Strategy<Value = Message> {
+fn work_messages() -> impl Strategy<Value = Message> {
     prop_oneof![
         (fence(), task(), any::<u64>(), option::of(body()))
             .prop_map(|(fence, task, through, checkpoint)| Ack { fence, task, through, checkpoint }.into()),
@@ -204,7 +204,7 @@ fn of_work() -> impl Strategy<Value = Message> {
     ]
 }
 
-fn between_controls() -> impl Strategy<Value = Message> {
+fn peer_messages() -> impl Strategy<Value = Message> {
     prop_oneof![
         (node(), id(), generation(), any::<u64>(), verb()).prop_map(
             |(worker, id, generation, remaining_ms, verb)| {
@@ -267,7 +267,7 @@ fn usage() -> impl Strategy<Value = Usage> {
 }
 
 pub(crate) fn message() -> impl Strategy<Value = Message> {
-    prop_oneof![9 => of_ownership(), 5 => of_work(), 5 => between_controls()]
+    prop_oneof![9 => ownership_messages(), 5 => work_messages(), 5 => peer_messages()]
 }
 
 pub(crate) fn opening() -> impl Strategy<Value = Opening> {

@@ -4,7 +4,7 @@
 //! The wrapper filters stale suspicion timers, bounds the timers and the member table, adds the wire version
 //! to packets, and scales the suspicion timeout by the node's local health.
 
-mod probing;
+mod probes;
 mod record_queue;
 mod suspicion;
 
@@ -31,16 +31,16 @@ use crate::wire::{DATAGRAM_ENVELOPE_BYTES, Member, RECORD_BROADCAST_BYTES_MAX, W
 
 /// The reason why the failure detector rejected an input.
 #[derive(Debug)]
-pub(crate) enum Refusal {
+pub(crate) enum Rejection {
     /// The input names more members than the table can hold. Nothing was changed.
-    Crowded,
+    TableFull,
     /// foca returned this error. It may have applied part of the input.
     Other(String),
 }
 
 /// A state change after which the local node must announce itself to its peers again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Standstill {
+pub(crate) enum RejoinCause {
     /// The cluster declared this node down, and it rejoined under a new gossip epoch that no member knows
     /// yet.
     Renewed,
@@ -62,14 +62,14 @@ pub(crate) struct Detector {
     health: LocalHealth,
     /// The members that missed a probe from this node, each with the suspected incarnation, until the
     /// suspicion is resolved.
-    doubted: BTreeMap<NodeId, (Identity, Incarnation)>,
+    own_suspicions: BTreeMap<NodeId, (Identity, Incarnation)>,
     prober: Prober,
     /// The members that this node itself has declared down since the last `take_declared_down`, each at most
     /// once.
-    verdicts: Vec<Member>,
-    standstill: Option<Standstill>,
+    declared_down: Vec<Member>,
+    rejoin_cause: Option<RejoinCause>,
     /// The number of foca errors that only a bug can cause.
-    complaints: u64,
+    internal_errors: u64,
     #[cfg(test)]
     pub(crate) gate_open: bool,
 }
@@ -84,11 +84,11 @@ impl Detector {
             tuned_for: (1, 1),
             last_packet: None,
             health: LocalHealth::default(),
-            doubted: BTreeMap::new(),
+            own_suspicions: BTreeMap::new(),
             prober: Prober::new(!seed),
-            verdicts: Vec::new(),
-            standstill: None,
-            complaints: 0,
+            declared_down: Vec::new(),
+            rejoin_cause: None,
+            internal_errors: 0,
             #[cfg(test)]
             gate_open: false,
         }
@@ -116,7 +116,7 @@ impl Detector {
     }
 
     /// Returns whether this exact identity is marked as down.
-    pub(crate) fn holds_down(&self, identity: &Identity) -> bool {
+    pub(crate) fn is_down(&self, identity: &Identity) -> bool {
         self.member(identity.node())
             .is_some_and(|member| member.id() == identity && member.state() == State::Down)
     }
@@ -131,7 +131,7 @@ impl Detector {
     }
 
     /// Returns whether any member is suspect or down.
-    pub(crate) fn doubts_others(&self) -> bool {
+    pub(crate) fn has_suspect_or_down(&self) -> bool {
         self.members().any(|member| member.state() != State::Alive)
     }
 
@@ -141,7 +141,7 @@ impl Detector {
     }
 
     /// Returns the Lifeguard local health score, from 0 (healthy) to 7.
-    pub(crate) fn self_doubt(&self) -> u32 {
+    pub(crate) fn health_score(&self) -> u32 {
         self.health.multiplier() - 1
     }
 
@@ -150,8 +150,8 @@ impl Detector {
         self.foca.num_members()
     }
 
-    pub(crate) fn complaints(&self) -> u64 {
-        self.complaints
+    pub(crate) fn internal_errors(&self) -> u64 {
+        self.internal_errors
     }
 
     // Inputs.
@@ -161,23 +161,23 @@ impl Detector {
         &mut self,
         now: Instant,
         packet: &crate::wire::Packet<'_>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Rejection> {
         let named = packet.updates.iter().map(|member| member.id().node());
-        self.make_room(now, named.chain([packet.header.src.node()]).cloned().collect())?;
+        self.ensure_capacity(now, named.chain([packet.header.src.node()]).cloned().collect())?;
         let result = self.foca.handle_data(packet.body, &mut self.runtime);
         if result.is_ok() && packet.header.dst == *self.identity() {
-            self.prober.hear(&packet.header);
+            self.prober.handle_message(&packet.header);
         }
-        self.settle(now);
-        result.map_err(|error| Refusal::Other(error.to_string()))
+        self.drain_runtime(now);
+        result.map_err(|error| Rejection::Other(error.to_string()))
     }
 
     /// Merges the member states that another node has sent.
-    pub(crate) fn handle_members(&mut self, now: Instant, members: Vec<Member>) -> Result<(), Refusal> {
-        self.make_room(now, members.iter().map(|member| member.id().node().clone()).collect())?;
+    pub(crate) fn handle_members(&mut self, now: Instant, members: Vec<Member>) -> Result<(), Rejection> {
+        self.ensure_capacity(now, members.iter().map(|member| member.id().node().clone()).collect())?;
         let result = self.foca.apply_many(members.into_iter(), true, &mut self.runtime);
-        self.settle(now);
-        result.map_err(|error| Refusal::Other(error.to_string()))
+        self.drain_runtime(now);
+        result.map_err(|error| Rejection::Other(error.to_string()))
     }
 
     /// Marks a member that announced its leave as down at once, without probing or suspicion.
@@ -188,7 +188,7 @@ impl Detector {
         let Some(member) = member else { return };
         let down = Member::new(member.id().clone(), member.incarnation(), State::Down);
         let result = self.foca.apply_many(std::iter::once(down), true, &mut self.runtime);
-        self.note(now, result);
+        self.finish_call(now, result);
     }
 
     /// Shifts the timers after the node was suspended, so that no member is declared down for messages missed
@@ -201,32 +201,32 @@ impl Detector {
     /// forgotten. The count of missed probes is kept, unless a member has just `answered`.
     pub(crate) fn restart(&mut self, now: Instant, seed: u64, answered: bool) {
         let Some(identity) = self.identity().renew() else { return };
-        let pardoned = |member: &Member| Member::new(member.id().clone(), member.incarnation(), State::Alive);
-        let alive: Vec<Member> = self.foca.iter_members().map(pardoned).collect();
+        let as_alive = |member: &Member| Member::new(member.id().clone(), member.incarnation(), State::Alive);
+        let alive: Vec<Member> = self.foca.iter_members().map(as_alive).collect();
         let (size, _) = self.tuned_for;
         self.foca = new_foca(identity, self.config.for_detector(size, 1), seed);
         self.tuned_for = (size, 1);
         self.runtime = AccumulatingRuntime::new();
         self.timers = Timers::default();
-        self.health = if answered { LocalHealth::default() } else { self.health.begun_anew() };
-        self.doubted.clear();
+        self.health = if answered { LocalHealth::default() } else { self.health.after_restart() };
+        self.own_suspicions.clear();
         self.prober.cancel();
-        self.verdicts.clear();
+        self.declared_down.clear();
         self.last_packet = None;
         let result = self.foca.apply_many(alive.into_iter(), false, &mut self.runtime);
-        self.note(now, result);
-        self.standstill = Some(Standstill::Renewed);
+        self.finish_call(now, result);
+        self.rejoin_cause = Some(RejoinCause::Renewed);
     }
 
     /// Records that a member has replied to this node.
-    pub(crate) fn was_heard(&mut self) {
-        self.health.was_heard();
+    pub(crate) fn record_reply(&mut self) {
+        self.health.record_reply();
     }
 
     /// Sends an announcement to a peer, which replies with a feed of its members.
     pub(crate) fn announce(&mut self, now: Instant, to: Identity) {
         let result = self.foca.announce(to, &mut self.runtime);
-        self.note(now, result);
+        self.finish_call(now, result);
     }
 
     /// Queues a record to be piggybacked on future packets. Returns `false` if the record is too large for
@@ -237,21 +237,21 @@ impl Detector {
             return false;
         }
         let result = self.foca.add_broadcast(&bytes).map(|_| ());
-        self.note(now, result);
+        self.finish_call(now, result);
         true
     }
 
     /// Gossips pending updates to a few members now, instead of in the next round.
     pub(crate) fn gossip(&mut self, now: Instant) {
         let result = self.foca.gossip(&mut self.runtime);
-        self.note(now, result);
+        self.finish_call(now, result);
     }
 
     /// Declares the local node down and gossips that. Pass no further input afterwards, or foca rejoins the
     /// cluster.
     pub(crate) fn leave(&mut self, now: Instant) {
         let result = self.foca.leave_cluster(&mut self.runtime);
-        self.note(now, result);
+        self.finish_call(now, result);
         self.timers = Timers::default();
     }
 
@@ -261,18 +261,18 @@ impl Detector {
         self.timers.next_deadline()
     }
 
-    pub(crate) fn poll_standstill(&mut self) -> Option<Standstill> {
-        self.standstill.take()
+    pub(crate) fn poll_rejoin_cause(&mut self) -> Option<RejoinCause> {
+        self.rejoin_cause.take()
     }
 
     /// Returns the members that this node itself has declared down since the last call.
-    pub(crate) fn take_verdicts(&mut self) -> Vec<Member> {
-        std::mem::take(&mut self.verdicts)
+    pub(crate) fn take_declared_down(&mut self) -> Vec<Member> {
+        std::mem::take(&mut self.declared_down)
     }
 
     /// Returns the next datagram to send. Without `with_updates`, the piggybacked updates are stripped and
     /// only the header is sent.
-    pub(crate) fn poll_send(&mut self, news: bool) -> Option<(NodeId, Bytes)> {
+    pub(crate) fn poll_send(&mut self, with_updates: bool) -> Option<(NodeId, Bytes)> {
         loop {
             let (to, packet) = self.runtime.to_send()?;
             self.last_packet = Some(packet.clone());
@@ -283,13 +283,13 @@ impl Detector {
             }
             let mut datagram = BytesMut::with_capacity(DATAGRAM_ENVELOPE_BYTES + packet.len());
             datagram.put_u8(WIRE_VERSION);
-            datagram.put_slice(if news { &packet } else { header_of(&packet) });
+            datagram.put_slice(if with_updates { &packet } else { header_of(&packet) });
             return Some((to.node().clone(), datagram.freeze()));
         }
     }
 
     /// Evicts down members until all `named` nodes fit into the member table.
-    fn make_room(&mut self, now: Instant, mut named: Vec<NodeId>) -> Result<(), Refusal> {
+    fn ensure_capacity(&mut self, now: Instant, mut named: Vec<NodeId>) -> Result<(), Rejection> {
         if self.foca.iter_membership_state().len() + named.len() <= MEMBERS_MAX {
             return Ok(());
         }
@@ -302,22 +302,22 @@ impl Detector {
             if self.foca.iter_membership_state().len() + new <= MEMBERS_MAX {
                 return Ok(());
             }
-            let timer = self.timers.pop_oldest_down().ok_or(Refusal::Crowded)?;
+            let timer = self.timers.pop_oldest_down().ok_or(Rejection::TableFull)?;
             let result = self.foca.handle_timer(timer, &mut self.runtime);
-            self.note(now, result);
+            self.finish_call(now, result);
         }
     }
 
-    fn note(&mut self, now: Instant, result: Result<(), foca::Error>) {
+    fn finish_call(&mut self, now: Instant, result: Result<(), foca::Error>) {
         if let Err(error) = result {
-            self.complaints += 1;
+            self.internal_errors += 1;
             tracing::debug!(%error, "the failure detector returned an error");
         }
-        self.settle(now);
+        self.drain_runtime(now);
     }
 
     /// Processes the timers and notifications in foca's runtime. Outgoing packets stay there for `poll_send`.
-    fn settle(&mut self, now: Instant) {
+    fn drain_runtime(&mut self, now: Instant) {
         while let Some((after, timer)) = self.runtime.to_schedule() {
             let after = after.min(Duration::from_secs(u64::from(u32::MAX)));
             self.timers.insert(now + after, timer);
@@ -328,11 +328,11 @@ impl Detector {
                 OwnedNotification::Rejoin(_) => {
                     renewed = true;
                     self.last_packet = None;
-                    self.standstill = Some(Standstill::Renewed);
+                    self.rejoin_cause = Some(RejoinCause::Renewed);
                     true
                 }
                 OwnedNotification::Idle => {
-                    self.standstill = Some(Standstill::Idle);
+                    self.rejoin_cause = Some(RejoinCause::Idle);
                     true
                 }
                 // foca has scheduled its timers again.
@@ -349,7 +349,7 @@ impl Detector {
             // foca re-examines its members only on the next input, which may never come if no member can
             // receive from this node.
             let result = self.foca.apply_many(std::iter::empty(), false, &mut self.runtime);
-            self.note(now, result);
+            self.finish_call(now, result);
         }
     }
 }

@@ -29,14 +29,14 @@ impl Detector {
         }
         let (member_id, incarnation) = (member.id().clone(), member.incarnation());
         let time = self.config.suspicion_with_evidence.min(self.config.suspicion_at(self.tuned_for.0));
-        self.timers.hasten(now + time, Timer::ChangeSuspectToDown { member_id, incarnation, token });
+        self.timers.expedite(now + time, Timer::ChangeSuspectToDown { member_id, incarnation, token });
         true
     }
 
     /// Gives `node` the full suspicion timeout again, if it is a suspect. Called when a new link to it comes
     /// up.
-    pub(crate) fn reprieve(&mut self, now: Instant, node: &NodeId) {
-        self.timers.put_off_suspicion(node, now + self.suspicion());
+    pub(crate) fn extend_suspicion(&mut self, now: Instant, node: &NodeId) {
+        self.timers.extend_suspicion(node, now + self.suspicion());
     }
 
     /// Marks an alive member as suspect, and queues that for gossip.
@@ -44,38 +44,38 @@ impl Detector {
         if member.state() == State::Alive {
             let suspect = Member::new(member.id().clone(), member.incarnation(), State::Suspect);
             let result = self.foca.apply_many(std::iter::once(suspect), true, &mut self.runtime);
-            self.note(now, result);
+            self.finish_call(now, result);
         }
     }
 
     /// Drops this node's own suspicions that have been resolved, and lowers the local health for each one
     /// that was refuted.
-    fn judge_own_doubts(&mut self) {
-        if self.doubted.is_empty() {
+    fn resolve_own_suspicions(&mut self) {
+        if self.own_suspicions.is_empty() {
             return;
         }
-        let mut doubted = std::mem::take(&mut self.doubted);
-        doubted.retain(|node, (identity, incarnation)| {
+        let mut suspicions = std::mem::take(&mut self.own_suspicions);
+        suspicions.retain(|node, (identity, incarnation)| {
             let member = self.member(node).filter(|member| member.id() == identity).cloned();
-            let denied = member
+            let is_refuted = member
                 .as_ref()
                 .is_some_and(|member| member.state() == State::Alive && member.incarnation() > *incarnation);
-            if denied {
-                self.health.was_wrong();
+            if is_refuted {
+                self.health.record_refutation();
             }
             member.is_some_and(|member| member.state() == State::Suspect)
         });
-        self.doubted = doubted;
+        self.own_suspicions = suspicions;
     }
 
     /// Adapts the suspicion timeout and the retransmit limit to the cluster size and the local health.
     pub(crate) fn tune(&mut self, now: Instant) {
-        self.judge_own_doubts();
-        let (size, patience) = (self.active() + 1, self.health.multiplier());
-        if (size, patience) != self.tuned_for {
-            self.tuned_for = (size, patience);
-            let result = self.foca.set_config(self.config.for_detector(size, patience));
-            self.note(now, result);
+        self.resolve_own_suspicions();
+        let (size, multiplier) = (self.active() + 1, self.health.multiplier());
+        if (size, multiplier) != self.tuned_for {
+            self.tuned_for = (size, multiplier);
+            let result = self.foca.set_config(self.config.for_detector(size, multiplier));
+            self.finish_call(now, result);
         }
     }
 

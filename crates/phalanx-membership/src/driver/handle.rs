@@ -11,7 +11,7 @@ use crate::{ClusterView, MemberEvent, RemoveError};
 
 /// A command from a handle to the driver.
 #[derive(Debug)]
-pub(super) enum Wish {
+pub(super) enum Command {
     Activate,
     Drain,
     MoveTo(AddressList),
@@ -27,10 +27,10 @@ pub(super) enum Wish {
 /// [`leave`](Self::leave), or when its socket is closed.
 #[derive(Debug, Clone)]
 pub struct MembershipHandle {
-    pub(super) wishes: mpsc::Sender<Wish>,
+    pub(super) commands: mpsc::Sender<Command>,
     pub(super) view: watch::Receiver<Arc<ClusterView>>,
     pub(super) events: broadcast::WeakSender<MemberEvent>,
-    pub(super) self_doubt: Arc<AtomicU32>,
+    pub(super) health_score: Arc<AtomicU32>,
 }
 
 /// The error returned when the membership driver has ended or was dropped. Nothing was changed.
@@ -61,7 +61,7 @@ impl MembershipHandle {
     /// this node's suspicions, for example because the node is overloaded or its network drops packets.
     #[must_use]
     pub fn self_doubt(&self) -> u32 {
-        self.self_doubt.load(Ordering::Relaxed)
+        self.health_score.load(Ordering::Relaxed)
     }
 
     /// Subscribes to future membership events. A subscriber that falls behind receives the number of events
@@ -78,7 +78,7 @@ impl MembershipHandle {
     /// # Errors
     /// Returns [`Stopped`] if the driver has stopped.
     pub async fn activate(&self) -> Result<(), Stopped> {
-        self.wishes.send(Wish::Activate).await.map_err(|_| Stopped)
+        self.commands.send(Command::Activate).await.map_err(|_| Stopped)
     }
 
     /// Starts to drain the node: its roster state becomes `Draining`, so that it hands over its ring
@@ -89,7 +89,7 @@ impl MembershipHandle {
     /// # Errors
     /// Returns [`Stopped`] if the driver has stopped.
     pub async fn drain(&self) -> Result<(), Stopped> {
-        self.wishes.send(Wish::Drain).await.map_err(|_| Stopped)
+        self.commands.send(Command::Drain).await.map_err(|_| Stopped)
     }
 
     /// Changes the node's advertised addresses, for example after its network has changed.
@@ -99,7 +99,7 @@ impl MembershipHandle {
     /// # Errors
     /// Returns [`Stopped`] if the driver has stopped.
     pub async fn move_to(&self, addresses: AddressList) -> Result<(), Stopped> {
-        self.wishes.send(Wish::MoveTo(addresses)).await.map_err(|_| Stopped)
+        self.commands.send(Command::MoveTo(addresses)).await.map_err(|_| Stopped)
     }
 
     /// Removes another control node permanently. It no longer counts towards majorities, and leaves the
@@ -111,9 +111,9 @@ impl MembershipHandle {
     /// # Errors
     /// Returns [`RemoveFailed`] if this node cannot remove it, or the driver has stopped.
     pub async fn remove(&self, node: NodeId) -> Result<(), RemoveFailed> {
-        let (answer, answered) = oneshot::channel();
-        self.wishes.send(Wish::Remove(node, answer)).await.map_err(|_| Stopped)?;
-        Ok(answered.await.map_err(|_| Stopped)??)
+        let (reply, response) = oneshot::channel();
+        self.commands.send(Command::Remove(node, reply)).await.map_err(|_| Stopped)?;
+        Ok(response.await.map_err(|_| Stopped)??)
     }
 
     /// Leaves the cluster gracefully. Returns once the leave has been gossiped a few times, after at most
@@ -125,7 +125,7 @@ impl MembershipHandle {
     /// Returns [`Stopped`] if the driver stopped before the node had left.
     pub async fn leave(&self) -> Result<(), Stopped> {
         let (left, has_left) = oneshot::channel();
-        self.wishes.send(Wish::Leave(left)).await.map_err(|_| Stopped)?;
+        self.commands.send(Command::Leave(left)).await.map_err(|_| Stopped)?;
         has_left.await.map_err(|_| Stopped)
     }
 }

@@ -2,10 +2,10 @@
 //!
 //! [`drive`] spawns no task. It returns a future that the application must run.
 
+mod event_loop;
 mod handle;
-mod shell;
 mod socket;
 
+pub use event_loop::drive;
 pub use handle::{Events, MembershipHandle, RemoveFailed, Stopped};
-pub use shell::drive;
 pub use socket::{DatagramSocket, Incoming};

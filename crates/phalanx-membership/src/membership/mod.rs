@@ -3,20 +3,20 @@
 //! It only connects the components: the failure detector, the roster, the announcements to peers, and the
 //! observations that produce events.
 
-mod healing;
-mod reading;
-mod removing;
-mod telling;
+mod accessors;
+mod dissemination;
+mod eviction;
+mod recovery;
 
 use std::time::{Duration, Instant};
 
 use phalanx_base::{Address, AddressList, Boot, NodeId};
 
-pub use self::reading::Counters;
-pub use self::removing::RemoveError;
+pub use self::accessors::Counters;
+pub use self::eviction::RemoveError;
 
 use crate::config::{Config, ConfigError};
-use crate::detector::{Detector, Refusal};
+use crate::detector::{Detector, Rejection};
 use crate::event::{EventQueue, MemberEvent};
 use crate::identity::Identity;
 use crate::local::LocalMember;
@@ -87,7 +87,7 @@ pub struct Membership {
     /// When suspects are next notified of their suspicion, or `None` if there are no suspects.
     remind_at: Option<Instant>,
     /// The next time at which a missing node is due for eviction.
-    give_up_at: Option<Instant>,
+    evict_at: Option<Instant>,
     /// Whether the roster has changed since the last `MemberEvent::Updated`.
     roster_changed: bool,
     revision: u64,
@@ -121,14 +121,14 @@ impl Membership {
             random,
             exchange_at,
             remind_at: None,
-            give_up_at: None,
+            evict_at: None,
             roster_changed: true,
             revision: 0,
             counters: Counters::default(),
             config,
         };
         membership.spread_own(now);
-        membership.settle(now);
+        membership.after_input(now);
         Ok(membership)
     }
 
@@ -153,19 +153,19 @@ impl Membership {
         if source.node() != from || *from == self.boot.node {
             return Err(DatagramError::Spoofed { from: from.clone(), claimed: source.node().clone() });
         }
-        self.notice_pause(now);
-        self.notice_contact(now, &source, packet.is_reply());
-        let result = self.detector.handle_packet(now, &packet).map_err(|refusal| match refusal {
-            Refusal::Crowded => DatagramError::Crowded,
-            Refusal::Other(reason) => DatagramError::Refused { reason },
+        self.detect_suspension(now);
+        self.handle_contact(now, &source, packet.is_reply());
+        let result = self.detector.handle_packet(now, &packet).map_err(|rejection| match rejection {
+            Rejection::TableFull => DatagramError::Crowded,
+            Rejection::Other(reason) => DatagramError::Refused { reason },
         });
         if result.is_ok() {
             if packet.is_feed() && self.detector.has_active(&source) {
-                self.peers.fed(from);
+                self.peers.handle_feed(from);
             }
-            packet.records.drain(..).for_each(|record| self.learn(now, record));
+            packet.records.drain(..).for_each(|record| self.merge_record(now, record));
         }
-        self.settle(now);
+        self.after_input(now);
         result
     }
 
@@ -183,21 +183,21 @@ impl Membership {
         if sender.node() != from || *from == self.boot.node {
             return Err(SyncError::Spoofed { from: from.clone(), claimed: sender.node().clone() });
         }
-        self.notice_pause(now);
+        self.detect_suspension(now);
         // Many sync messages are unsolicited. Only one that lists this node as alive shows that the sender
         // receives from it.
-        self.notice_contact(now, sender, message.knows(self.detector.identity()));
+        self.handle_contact(now, sender, message.lists_as_alive(self.detector.identity()));
         let result = match message {
             SyncMessage::Exchange(exchange) => self.handle_exchange(now, exchange),
             SyncMessage::Digest { digest, .. } => {
-                self.compare(now, from, digest);
+                self.handle_digest(now, from, digest);
                 Ok(())
             }
         };
-        self.settle(now);
-        result.map_err(|refusal| match refusal {
-            Refusal::Crowded => SyncError::Crowded,
-            Refusal::Other(reason) => SyncError::Refused { reason },
+        self.after_input(now);
+        result.map_err(|rejection| match rejection {
+            Rejection::TableFull => SyncError::Crowded,
+            Rejection::Other(reason) => SyncError::Refused { reason },
         })
     }
 
@@ -208,16 +208,16 @@ impl Membership {
         if self.phase != Phase::Present || peer.node == self.boot.node {
             return;
         }
-        self.notice_pause(now);
-        self.detector.reprieve(now, &peer.node);
-        let acquainted = self.observations.answers(&peer);
+        self.detect_suspension(now);
+        self.detector.extend_suspicion(now, &peer.node);
+        let is_known_alive = self.observations.is_unsuspected(&peer);
         let node = peer.node.clone();
-        if self.peers.insert(now, peer, address) && !acquainted {
+        if self.peers.insert(now, peer, address) && !is_known_alive {
             // The state sent now also serves as the reply to the exchange that the peer is sending.
             self.peers.may_reply(now, &node);
-            self.tell_everything(now, &node, true);
+            self.send_full_state(now, &node, true);
         }
-        self.settle(now);
+        self.after_input(now);
     }
 
     /// Handles the loss of the link to `node`, and stops announcing to it. Without evidence, the failure
@@ -228,13 +228,13 @@ impl Membership {
         if self.phase != Phase::Present {
             return;
         }
-        self.notice_pause(now);
+        self.detect_suspension(now);
         if let (LinkLoss::ProcessGone, Some(boot)) = (loss, peer)
             && self.detector.suspect(now, &boot)
         {
             self.counters.links_gone += 1;
         }
-        self.settle(now);
+        self.after_input(now);
     }
 
     /// Fires the timers that are due. Call it at the time from [`poll_timeout`](Self::poll_timeout); calling
@@ -242,13 +242,13 @@ impl Membership {
     pub fn handle_timeout(&mut self, now: Instant) {
         match self.phase {
             Phase::Present => {
-                self.notice_pause(now);
+                self.detect_suspension(now);
                 self.detector.handle_timeout(now);
                 if self.exchange_at <= now {
                     self.exchange_at = now + self.config.exchange_period;
                     self.exchange(now);
                 }
-                self.settle(now);
+                self.after_input(now);
             }
             Phase::Leaving { rounds_left, next_at } if next_at <= now => {
                 self.continue_leaving(now, rounds_left)
@@ -279,7 +279,7 @@ impl Membership {
     pub fn move_to(&mut self, now: Instant, addresses: AddressList) {
         let fits = Record { addresses: addresses.clone(), ..self.roster.own().clone() }.check().is_ok();
         if fits && self.phase == Phase::Present && self.roster.write_own_addresses(addresses) {
-            self.tell_own(now);
+            self.publish_own_record(now);
         }
     }
 
@@ -315,8 +315,7 @@ impl Membership {
             Phase::Present => {
                 let detector = self.detector.next_deadline();
                 let majority = self.majority.next_deadline(self.config.probe_period);
-                let others =
-                    [detector, self.peers.next_deadline(), self.remind_at, self.give_up_at, majority];
+                let others = [detector, self.peers.next_deadline(), self.remind_at, self.evict_at, majority];
                 others.into_iter().flatten().chain([self.exchange_at]).min()
             }
             Phase::Leaving { next_at, .. } => Some(next_at),
@@ -327,7 +326,7 @@ impl Membership {
     /// Returns the node's Lifeguard local health score, from 0 (healthy) to 7.
     #[must_use]
     pub fn self_doubt(&self) -> u32 {
-        self.detector.self_doubt()
+        self.detector.health_score()
     }
 
     /// Disables the filter on stale suspicion timers, so that tests can show why it is needed.
@@ -338,20 +337,20 @@ impl Membership {
 
     fn write_own(&mut self, now: Instant, standing: Standing) {
         if self.phase == Phase::Present && self.roster.write_own(standing) {
-            self.tell_own(now);
+            self.publish_own_record(now);
         }
     }
 
-    fn tell_own(&mut self, now: Instant) {
+    fn publish_own_record(&mut self, now: Instant) {
         self.roster_changed = true;
         self.spread_own(now);
-        self.settle(now);
+        self.after_input(now);
     }
 
     /// Begins to leave, after the local record has been marked as gone. The record is sent to each peer on
     /// the sync channel, and gossiped for members without a link.
     fn start_leaving(&mut self, now: Instant) {
-        self.tell_peers(self.roster.own().clone());
+        self.send_to_peers(self.roster.own().clone());
         self.continue_leaving(now, LEAVE_ROUNDS);
     }
 
@@ -370,16 +369,16 @@ impl Membership {
 
     /// Does the follow-up work after any input: announces to peers, emits events, evicts missing nodes and
     /// queues outgoing messages.
-    fn settle(&mut self, now: Instant) {
-        let alone = self.detector.active() == 0 && !self.peers.is_calling();
-        if self.detector.poll_standstill().is_some() || alone {
-            self.peers.call_again(now, &mut self.random);
+    fn after_input(&mut self, now: Instant) {
+        let alone = self.detector.active() == 0 && !self.peers.is_announcing();
+        if self.detector.poll_rejoin_cause().is_some() || alone {
+            self.peers.announce_again(now, &mut self.random);
         }
         while let Some((boot, address)) = self.peers.pop_due(now, &self.config) {
             self.detector.announce(now, Identity::new(boot, address));
         }
         if self.roster_changed {
-            self.observations.look_again();
+            self.observations.mark_stale();
         }
         let members_changed =
             self.observations.refresh_members(now, &self.detector, &self.roster, &mut self.events);
@@ -387,14 +386,14 @@ impl Membership {
             self.observations.refresh_missing(now, &self.roster);
             self.revision += 1;
         }
-        self.tell_verdicts();
+        self.send_declared_down();
         self.detector.tune(now);
         self.watch_majority(now, members_changed || self.roster_changed);
         self.remind_suspects(now);
-        self.give_up_missing(now);
+        self.evict_missing(now);
         if std::mem::take(&mut self.roster_changed) {
             // The roster may also have changed since the members were compared above.
-            self.observations.look_again();
+            self.observations.mark_stale();
             self.events.push(MemberEvent::Updated(self.roster.view().version()));
         }
         self.flush_detector();

@@ -87,7 +87,7 @@ impl Roster {
             *known = record;
             return Merge::Changed;
         }
-        if self.len() >= ROSTER_NODES_MAX && !self.make_room_for(&record) {
+        if self.len() >= ROSTER_NODES_MAX && !self.free_slot_for(&record) {
             return Merge::Full;
         }
         self.others.insert(record.node().clone(), record);
@@ -99,7 +99,7 @@ impl Roster {
         let changes = self.own.standing != standing;
         if changes {
             self.own.standing = standing;
-            self.lift_own_above(self.own.version);
+            self.raise_own_version_above(self.own.version);
         }
         changes
     }
@@ -110,14 +110,14 @@ impl Roster {
         let changes = self.own.addresses != addresses;
         if changes {
             self.own.addresses = addresses;
-            self.lift_own_above(self.own.version);
+            self.raise_own_version_above(self.own.version);
         }
         changes
     }
 
     /// Evicts another node and returns its new record, or `None` if it is unknown or already gone. All nodes
     /// that start from the same record write an identical one.
-    pub(crate) fn give_up(&mut self, node: &NodeId) -> Option<&Record> {
+    pub(crate) fn evict(&mut self, node: &NodeId) -> Option<&Record> {
         let record = self.others.get_mut(node).filter(|record| !record.standing.is_gone())?;
         record.standing = Standing::GivenUp;
         record.version = record.version.saturating_add(1).min(RECORD_VERSION_MAX);
@@ -126,7 +126,7 @@ impl Roster {
 
     /// Turns another node's record into a tombstone and returns it, or `None` if nothing changes. All nodes
     /// that start from the same record write an identical one.
-    pub(crate) fn bury(&mut self, node: &NodeId, tombstone: Standing) -> Option<&Record> {
+    pub(crate) fn write_tombstone(&mut self, node: &NodeId, tombstone: Standing) -> Option<&Record> {
         let record = self.others.get_mut(node).filter(|record| record.standing != tombstone)?;
         record.standing = tombstone;
         record.version = record.version.saturating_add(1).min(RECORD_VERSION_MAX);
@@ -135,29 +135,29 @@ impl Roster {
 
     /// Returns the other nodes that count towards majorities.
     fn voters(&self) -> impl Iterator<Item = &NodeId> {
-        self.others().filter(|record| !record.standing.is_out()).map(Record::node)
+        self.others().filter(|record| !record.standing.is_non_voting()).map(Record::node)
     }
 
     /// Returns the number of nodes that count towards majorities, including the local node.
-    pub(crate) fn electorate(&self) -> usize {
+    pub(crate) fn voter_count(&self) -> usize {
         1 + self.voters().count()
     }
 
     /// Returns whether this node and the `alive` ones are more than half of the voters. With two voters, one
     /// is enough, because otherwise neither could ever evict the other.
     pub(crate) fn has_majority(&self, mut alive: impl FnMut(&NodeId) -> bool) -> bool {
-        let electorate = self.electorate();
+        let voter_count = self.voter_count();
         let seen = 1 + self.voters().filter(|node| alive(node)).count();
-        2 * seen > electorate || electorate == 2
+        2 * seen > voter_count || voter_count == 2
     }
 
     /// Returns whether this node and the `alive` ones are the side that resets when a partition heals: fewer
     /// than half of the voters, or exactly half without the lowest node ID.
     pub(crate) fn is_smaller_side(&self, mut alive: impl FnMut(&NodeId) -> bool) -> bool {
-        let electorate = self.electorate();
+        let voter_count = self.voter_count();
         let seen = 1 + self.voters().filter(|node| alive(node)).count();
-        if 2 * seen != electorate {
-            return 2 * seen < electorate;
+        if 2 * seen != voter_count {
+            return 2 * seen < voter_count;
         }
         let lowest = self.voters().next().filter(|lowest| *lowest < self.own.node());
         lowest.is_some_and(|lowest| !alive(lowest))
@@ -179,24 +179,24 @@ impl Roster {
         }
         if self.expels(claim) {
             self.own.standing = Standing::Removed;
-            self.lift_own_above(self.own.version.max(claim.version));
+            self.raise_own_version_above(self.own.version.max(claim.version));
             return Merge::Expelled;
         }
         if claim.version < self.own.version || *claim == self.own {
             return Merge::Unchanged;
         }
-        self.lift_own_above(claim.version);
+        self.raise_own_version_above(claim.version);
         Merge::Refuted
     }
 
-    fn lift_own_above(&mut self, version: u64) {
+    fn raise_own_version_above(&mut self, version: u64) {
         self.own.version = version.saturating_add(1).min(RECORD_VERSION_MAX);
     }
 
     /// Frees a slot in a full roster for a node that is not gone, by dropping one that is. Nodes that left
     /// are dropped first, then tombstones, then evicted nodes, each oldest boot first. Without this, a
     /// cluster whose nodes take a new name at each start would eventually admit no more.
-    fn make_room_for(&mut self, record: &Record) -> bool {
+    fn free_slot_for(&mut self, record: &Record) -> bool {
         if record.standing.is_gone() {
             return false;
         }

@@ -19,7 +19,7 @@ fn roster(stored: impl IntoIterator<Item = Record>) -> Roster {
 }
 
 #[test]
-fn the_own_record_is_lifted_above_every_foreign_claim() {
+fn own_record_is_raised_above_every_foreign_claim() {
     let mut roster = roster([record("me", 4, Standing::Active, 7)]);
     assert_eq!((roster.own().version, roster.own().generation()), (8, Generation::from_u64(5)));
     assert_eq!(roster.merge(record("me", 5, Standing::GivenUp, 9)), Merge::Refuted);
@@ -39,7 +39,7 @@ fn the_own_record_is_lifted_above_every_foreign_claim() {
 }
 
 #[test]
-fn a_claim_of_the_same_version_that_would_lose_is_refuted_too() {
+fn losing_claim_of_the_same_version_is_also_refuted() {
     let mut roster = roster([]);
     roster.write_own(Standing::Active);
     assert_eq!(roster.merge(record("me", 4, Standing::Joining, 2)), Merge::Refuted);
@@ -47,7 +47,7 @@ fn a_claim_of_the_same_version_that_would_lose_is_refuted_too() {
 }
 
 #[test]
-fn majorities_count_who_was_given_up_but_not_who_left() {
+fn majorities_count_evicted_nodes_but_not_those_that_left() {
     let others = ["a", "b", "c", "d"].map(|name| record(name, 1, Standing::Active, 1));
     let mut roster = roster(others);
     assert!(!roster.has_majority(|node| *node == id("a")));
@@ -60,22 +60,22 @@ fn majorities_count_who_was_given_up_but_not_who_left() {
 }
 
 #[test]
-fn a_tombstone_counts_no_more_and_is_written_the_same_by_all() {
+fn tombstones_are_identical_on_all_nodes_and_do_not_count_towards_majorities() {
     let others = ["a", "b", "c", "d"].map(|name| record(name, 1, Standing::GivenUp, 1));
     let (mut here, mut there) = (roster(others.clone()), roster(others));
     assert!(!here.has_majority(|node| *node == id("a")));
     for name in ["c", "d"] {
-        let written = here.bury(&id(name), Standing::Cleaned).cloned();
-        assert_eq!(written.as_ref(), there.bury(&id(name), Standing::Cleaned));
-        assert_eq!(here.bury(&id(name), Standing::Cleaned), None);
+        let written = here.write_tombstone(&id(name), Standing::Cleaned).cloned();
+        assert_eq!(written.as_ref(), there.write_tombstone(&id(name), Standing::Cleaned));
+        assert_eq!(here.write_tombstone(&id(name), Standing::Cleaned), None);
     }
     assert!(here.has_majority(|node| *node == id("a")));
-    assert_eq!(here.electorate(), 3);
-    assert_eq!(here.bury(&id("nobody"), Standing::Removed), None);
+    assert_eq!(here.voter_count(), 3);
+    assert_eq!(here.write_tombstone(&id("nobody"), Standing::Removed), None);
 }
 
 #[test]
-fn an_operators_wish_is_obeyed_by_this_boot_and_overridden_by_the_next() {
+fn removal_applies_to_this_boot_but_not_to_the_next() {
     let mut cleaned = roster([]);
     assert_eq!(cleaned.merge(record("me", 5, Standing::Cleaned, 9)), Merge::Refuted);
     assert_eq!((cleaned.own().standing, cleaned.own().version), (Standing::Joining, 10));
@@ -85,12 +85,12 @@ fn an_operators_wish_is_obeyed_by_this_boot_and_overridden_by_the_next() {
     assert_eq!(removed.merge(record("me", 5, Standing::Removed, 2)), Merge::Expelled);
     assert_eq!((removed.own().standing, removed.own().version), (Standing::Removed, 4));
     assert_eq!(removed.merge(record("me", 5, Standing::Removed, 2)), Merge::Unchanged);
-    let reborn = roster([record("me", 4, Standing::Removed, 7)]);
-    assert_eq!((reborn.own().standing, reborn.own().version), (Standing::Joining, 8));
+    let restarted = roster([record("me", 4, Standing::Removed, 7)]);
+    assert_eq!((restarted.own().standing, restarted.own().version), (Standing::Joining, 8));
 }
 
 #[test]
-fn of_two_sides_just_one_gives_way() {
+fn smaller_side_is_decided_by_size_and_then_by_lowest_id() {
     // The local ID sorts after `a` and `b`, and before `x` and `y`.
     let others = |names: [&str; 3]| names.map(|name| record(name, 1, Standing::Active, 1));
     let with_lowest = roster(others(["a", "b", "x"]));
@@ -105,13 +105,13 @@ fn of_two_sides_just_one_gives_way() {
 }
 
 #[test]
-fn of_two_either_is_a_majority() {
+fn either_of_two_nodes_is_a_majority() {
     assert!(roster([record("a", 1, Standing::Active, 1)]).has_majority(|_| false));
     assert!(roster([]).has_majority(|_| false));
 }
 
 #[test]
-fn a_full_roster_forgets_the_gone_and_never_the_present() {
+fn full_roster_drops_only_nodes_that_are_gone() {
     let name = |n: usize| format!("n{n:03}");
     let mut roster = roster((1..ROSTER_NODES_MAX).map(|n| {
         let standing = if n < 3 { Standing::Left } else { Standing::Active };
@@ -185,13 +185,13 @@ proptest! {
     }
 
     #[test]
-    fn of_two_sides_that_are_all_exactly_one_gives_way(
+    fn exactly_one_side_of_any_partition_is_the_smaller(
         size in 1..9_usize,
         mask: u16,
     ) {
         let names: Vec<String> = (0..size).map(|n| format!("n{n}")).collect();
         let side = |bit: u16| (0..size).filter(move |at| mask >> at & 1 == bit);
-        let gives_way = |bit: u16| {
+        let is_smaller = |bit: u16| {
             let first = side(bit).next()?;
             let own = record(&names[first], 1, Standing::Active, 1);
             let others = names.iter().filter(|name| **name != names[first]);
@@ -199,7 +199,7 @@ proptest! {
             let seen: Vec<NodeId> = side(bit).map(|at| id(&names[at])).collect();
             Some(roster.is_smaller_side(|node| seen.contains(node)))
         };
-        match (gives_way(0), gives_way(1)) {
+        match (is_smaller(0), is_smaller(1)) {
             (Some(one), Some(other)) => prop_assert_ne!(one, other),
             (alone, none) => prop_assert_eq!(alone.or(none), Some(false)),
         }
@@ -223,7 +223,7 @@ proptest! {
     }
 
     #[test]
-    fn records_survive_the_wire_and_junk_is_refused(record in any_record(), junk: Vec<u8>) {
+    fn records_round_trip_and_junk_is_rejected(record in any_record(), junk: Vec<u8>) {
         prop_assert_eq!(Record::decode(&record.encode()), Ok(record));
         if let Ok(decoded) = Record::decode(&junk) {
             prop_assert_eq!(Record::decode(&decoded.encode()), Ok(decoded));

@@ -50,7 +50,7 @@ fn three_to_eight_nodes_reach_the_same_view() {
 }
 
 #[test]
-fn they_meet_on_a_network_that_loses_a_third() {
+fn nodes_join_despite_losing_a_third_of_the_datagrams() {
     let mut cluster = Cluster::new(Config::lan(), 1);
     cluster.faults = Faults { loss_percent: 33, repeat_percent: 10, latency_ms_max: 80 };
     NAMES.iter().for_each(|name| cluster.start(name, 1));
@@ -62,7 +62,7 @@ fn they_meet_on_a_network_that_loses_a_third() {
 }
 
 #[test]
-fn a_node_that_nobody_answers_goes_on_calling() {
+fn unanswered_node_keeps_announcing() {
     let mut cluster = Cluster::new(Config::lan(), 5);
     cluster.script = Some(Box::new(|at, _, _, _| at < Duration::from_secs(9)));
     cluster.start("a", 1);
@@ -77,7 +77,7 @@ fn a_node_that_nobody_answers_goes_on_calling() {
 }
 
 #[test]
-fn a_node_that_everybody_took_for_dead_calls_again_when_it_is_alone() {
+fn node_declared_down_by_all_announces_again() {
     // Anti-entropy is effectively disabled, so only announcements can help.
     let mut cluster =
         formed_with(Config { exchange_period: seconds(86_400), ..Config::lan() }, &["a", "b"], 11);
@@ -89,7 +89,7 @@ fn a_node_that_everybody_took_for_dead_calls_again_when_it_is_alone() {
 }
 
 #[test]
-fn everybody_sees_a_death_and_gone_changes_the_roster_once() {
+fn all_nodes_detect_a_failure_and_eviction_changes_the_roster_once() {
     let mut cluster = formed(&NAMES[..5], 2);
     cluster.run_for(seconds(5));
     let rosters_before = cluster.log.len();
@@ -166,18 +166,18 @@ fn a_larger_cluster_gives_a_suspect_more_time() {
     let mut cluster = formed(&names, 19);
     cluster.kill("n7");
     cluster.run_for(seconds(15));
-    let told = |matches: fn(&MemberEvent) -> bool| {
+    let first_event = |matches: fn(&MemberEvent) -> bool| {
         let times = cluster.log.iter().filter(|(.., event)| matches(event)).map(|(at, ..)| *at);
         times.min().expect("no node emitted the event")
     };
-    let doubt = told(|event| matches!(event, MemberEvent::Suspect(_)));
-    let verdict = told(|event| matches!(event, MemberEvent::Down(_)));
-    assert_eq!((verdict - doubt).as_millis(), Config::lan().suspicion_at(16).as_millis());
+    let suspected = first_event(|event| matches!(event, MemberEvent::Suspect(_)));
+    let declared_down = first_event(|event| matches!(event, MemberEvent::Down(_)));
+    assert_eq!((declared_down - suspected).as_millis(), Config::lan().suspicion_at(16).as_millis());
     assert!(Config::lan().suspicion_at(16) > Config::lan().suspicion);
 }
 
 #[test]
-fn a_node_that_left_hears_nothing_and_a_restart_of_it_is_welcome() {
+fn node_that_left_stays_out_until_it_restarts() {
     let mut cluster = formed(&NAMES[..3], 4);
     cluster.with("c", |core, now| core.leave(now));
     cluster.run_for(seconds(2));
@@ -214,7 +214,7 @@ fn a_quick_restart_replaces_the_boot_and_is_never_gone() {
 }
 
 #[test]
-fn a_node_that_was_given_up_returns() {
+fn evicted_node_rejoins_after_a_restart() {
     let mut cluster = formed(&NAMES[..3], 8);
     cluster.kill("b");
     cluster.run_for(seconds(50));
@@ -226,7 +226,7 @@ fn a_node_that_was_given_up_returns() {
 }
 
 #[test]
-fn only_the_larger_side_gives_up_the_other_and_the_halves_heal() {
+fn only_the_majority_side_evicts_and_the_partition_heals() {
     let mut cluster = formed(&NAMES[..5], 9);
     cluster.partition(&["a", "b", "c"], &["d", "e"]);
     cluster.run_for(seconds(60));
@@ -242,7 +242,7 @@ fn only_the_larger_side_gives_up_the_other_and_the_halves_heal() {
 }
 
 #[test]
-fn of_two_either_gives_up_the_other() {
+fn either_of_two_nodes_evicts_the_other() {
     let mut cluster = formed(&["a", "b"], 10);
     cluster.kill("a");
     cluster.run_for(seconds(45));
@@ -250,7 +250,7 @@ fn of_two_either_gives_up_the_other() {
 }
 
 #[test]
-fn half_of_a_roster_gives_up_nobody() {
+fn half_of_the_roster_cannot_evict() {
     let mut cluster = formed(&NAMES[..4], 12);
     cluster.kill("c");
     cluster.kill("d");
@@ -266,7 +266,7 @@ fn half_of_a_roster_gives_up_nobody() {
 }
 
 #[test]
-fn a_total_restart_knows_its_members() {
+fn nodes_know_their_peers_after_a_full_cluster_restart() {
     let mut cluster = formed(&NAMES[..3], 13);
     let stored: Vec<_> = NAMES[..3].iter().map(|name| cluster.core(name).snapshot()).collect();
     NAMES[..3].iter().for_each(|name| cluster.kill(name));
@@ -297,7 +297,7 @@ fn a_node_goes_from_active_to_draining_to_gone_and_never_back() {
 }
 
 #[test]
-fn a_record_too_large_for_gossip_is_told_at_once() {
+fn record_too_large_for_gossip_is_sent_directly() {
     let mut cluster = formed(&NAMES[..3], 15);
     let long = |n: usize| format!("{}-{n}.{}.example:7000", "h".repeat(50), "h".repeat(40)).parse().unwrap();
     let addresses = AddressList::new((0..12).map(long)).unwrap();
@@ -318,7 +318,7 @@ fn a_record_too_large_for_gossip_is_told_at_once() {
 }
 
 #[test]
-fn the_exchange_mends_what_gossip_lost() {
+fn anti_entropy_repairs_lost_gossip() {
     let mut cluster = formed(&NAMES[..5], 16);
     cluster.run_for(seconds(5));
     // The change is gossiped while all messages are dropped, for less time than it takes to declare a node
@@ -333,7 +333,7 @@ fn the_exchange_mends_what_gossip_lost() {
 }
 
 #[test]
-fn nobody_speaks_for_another() {
+fn spoofed_senders_are_rejected() {
     let mut cluster = formed(&NAMES[..3], 17);
     let datagram = cluster.with("a", |core, now| {
         core.handle_peer_reachable(now, Boot { node: id("z"), generation: Generation::from_u64(1) }, None);
@@ -359,7 +359,7 @@ fn nobody_speaks_for_another() {
 }
 
 #[test]
-fn one_seed_gives_one_history() {
+fn same_seed_gives_the_same_history() {
     let history = |seed| {
         let mut cluster = Cluster::new(Config::lan(), seed);
         cluster.faults = Faults { loss_percent: 15, repeat_percent: 5, latency_ms_max: 40 };
@@ -375,13 +375,13 @@ fn one_seed_gives_one_history() {
 }
 
 #[test]
-fn a_node_that_is_reached_elsewhere_tells_the_others() {
+fn address_change_spreads_to_all_nodes() {
     let mut cluster = formed(&NAMES[..4], 11);
-    let elsewhere: AddressList = "10.9.9.9:7000".parse().unwrap();
-    cluster.with("b", |core, now| core.move_to(now, elsewhere.clone()));
+    let new_addresses: AddressList = "10.9.9.9:7000".parse().unwrap();
+    cluster.with("b", |core, now| core.move_to(now, new_addresses.clone()));
     let is_known = |cluster: &Cluster| {
         let known = |view: &phalanx_membership::ClusterView| {
-            view.roster.entry(&id("b")).is_some_and(|entry| entry.addresses == elsewhere)
+            view.roster.entry(&id("b")).is_some_and(|entry| entry.addresses == new_addresses)
         };
         cluster.views().iter().all(known)
     };

@@ -22,17 +22,18 @@ fn formed(count: usize, seed: u64) -> Cluster {
 }
 
 #[test]
-fn somebody_looks_at_each_member_in_every_second_period() {
+fn each_member_is_probed_within_two_periods() {
     for seed in 0..4 {
         let mut cluster = formed(12, seed);
         for victim in [5, 6, 11, 0] {
             cluster.run_for(Duration::from_millis(170 * victim as u64));
             cluster.kill(&name(victim));
-            let doubted = |cluster: &Cluster| {
+            let is_suspected = |cluster: &Cluster| {
                 cluster.cores().any(|core| core.liveness(&id(&name(victim))) == Liveness::Suspect)
             };
-            let took =
-                cluster.run_until(Duration::from_secs(20), doubted).expect("the failure was not detected");
+            let took = cluster
+                .run_until(Duration::from_secs(20), is_suspected)
+                .expect("the failure was not detected");
             let bound = Config::lan().probe_period * 3 + Duration::from_millis(10);
             assert!(took <= bound, "seed {seed}: node {victim} was not suspected for {took:?}");
         }
@@ -40,7 +41,7 @@ fn somebody_looks_at_each_member_in_every_second_period() {
 }
 
 #[test]
-fn all_survivors_hear_a_verdict_at_once() {
+fn down_declaration_reaches_all_survivors_at_once() {
     let mut cluster = formed(16, 1);
     cluster.kill("n03");
     let down = |core: &phalanx_membership::Membership| core.liveness(&id("n03")) == Liveness::Down;
@@ -52,7 +53,7 @@ fn all_survivors_hear_a_verdict_at_once() {
 }
 
 #[test]
-fn all_peers_hear_of_a_new_own_record_at_once() {
+fn changed_own_record_reaches_all_peers_at_once() {
     let mut cluster = formed(16, 2);
     cluster.with("n03", |core, now| core.drain(now));
     cluster.run_for(Duration::from_millis(10));
@@ -62,7 +63,7 @@ fn all_peers_hear_of_a_new_own_record_at_once() {
 }
 
 #[test]
-fn who_sees_half_of_the_cluster_is_not_isolated() {
+fn node_that_sees_half_of_the_cluster_is_not_isolated() {
     for seed in 0..6 {
         let mut cluster = formed(16, seed);
         let sides: [Vec<String>; 2] =
@@ -78,12 +79,13 @@ fn who_sees_half_of_the_cluster_is_not_isolated() {
 }
 
 #[test]
-fn who_is_answered_by_anybody_is_not_isolated() {
+fn node_that_gets_any_reply_is_not_isolated() {
     let mut cluster = formed(3, 7);
     cluster.faults = Faults { loss_percent: 30, ..NO_FAULTS };
     cluster.run_for(Duration::from_secs(3_600));
-    let doubts = cluster.log.iter().filter(|(.., event)| matches!(event, MemberEvent::Suspect(_))).count();
+    let suspicions =
+        cluster.log.iter().filter(|(.., event)| matches!(event, MemberEvent::Suspect(_))).count();
     let resets: u64 = cluster.cores().map(|core| core.counters().resets).sum();
-    assert!(doubts > 100, "this much loss must cause many suspicions");
+    assert!(suspicions > 100, "this much loss must cause many suspicions");
     assert_eq!((resets, cluster.renewals()), (0, 0));
 }

@@ -84,7 +84,7 @@ fn paused<T>(test: impl Future<Output = T>) -> T {
 }
 
 #[test]
-fn three_drivers_meet_notice_a_death_and_see_a_leave() {
+fn three_drivers_join_and_detect_a_failure_and_a_leave() {
     paused(async {
         let inboxes = Inboxes::default();
         let (a, a_task) = start("a", &inboxes);
@@ -159,11 +159,11 @@ fn a_node_is_removed_through_the_handle_of_another() {
         a.remove(boot("b").node).await.unwrap();
         until(&a, |view| view.member(&boot("b").node).is_none()).await;
         b_task.await.unwrap();
-        let mut told = Vec::new();
+        let mut received = Vec::new();
         while let Some(event) = events.next().await {
-            told.push(event);
+            received.push(event);
         }
-        assert!(told.contains(&MemberEvent::Expelled), "{told:?}");
+        assert!(received.contains(&MemberEvent::Expelled), "{received:?}");
         assert_eq!(b.remove(boot("a").node).await, Err(RemoveFailed::Stopped(Stopped)));
     });
 }
@@ -190,7 +190,7 @@ fn junk_and_dropped_handles_stop_nothing_and_a_closed_socket_ends_the_driver() {
 }
 
 #[test]
-fn a_leave_that_cannot_end_says_so() {
+fn leave_fails_if_the_socket_closes_first() {
     paused(async {
         let inboxes = Inboxes::default();
         let (a, a_task) = start("a", &inboxes);

@@ -13,16 +13,16 @@ use crate::common::{Cluster, Faults, NO_FAULTS, id};
 /// The cluster size that the limits apply to.
 const NODES: usize = 64;
 /// The cluster size of the short version, which runs in unoptimized builds.
-const NODES_OF_A_SHARE: usize = 12;
+const NODES_SHORT: usize = 12;
 /// The datagram loss at which running nodes must not be declared down.
 const LOSS_PERCENT: u64 = 5;
 
 /// The maximum number of false down declarations in a day. Each counts once, however many nodes report it.
 const FALSE_DOWNS_MAX: usize = 1;
 /// The time within which all survivors must detect a crash without link evidence.
-const SILENT_CRASH_MAX: Duration = Duration::from_secs(11);
+const DETECTION_MAX: Duration = Duration::from_secs(11);
 /// The time within which all survivors must detect a crash with link evidence.
-const EVIDENT_CRASH_MAX: Duration = Duration::from_secs(3);
+const DETECTION_WITH_EVIDENCE_MAX: Duration = Duration::from_secs(3);
 /// The time within which all views must converge after a partition into halves heals.
 const HALVES_HEALED_MAX: Duration = Duration::from_secs(20);
 /// The time within which all views must converge after a single isolated node reconnects.
@@ -62,26 +62,29 @@ fn check_false_downs(nodes: usize, span: Duration, seed: u64) {
     let mut cluster = formed(nodes, LOSS_PERCENT, seed);
     let (begin, sent) = (cluster.log.len(), cluster.bytes_sent);
     cluster.run_for(span);
-    let wronged = declared_down(&cluster, begin);
-    let doubts = cluster.log[begin..].iter().filter_map(|(at, _, event)| match event {
+    let false_downs = declared_down(&cluster, begin);
+    let suspicions = cluster.log[begin..].iter().filter_map(|(at, _, event)| match event {
         MemberEvent::Suspect(boot) => Some((boot.node.clone(), at.as_secs() / 10)),
         _ => None,
     });
-    let doubts = doubts.collect::<BTreeSet<_>>().len();
+    let suspicions = suspicions.collect::<BTreeSet<_>>().len();
     let rate = (cluster.bytes_sent - sent) / span.as_secs() / nodes as u64;
     println!(
-        "{nodes} nodes, {LOSS_PERCENT} % loss, {span:?}, seed {seed}: {} false downs, {doubts} false \
-         suspicions, {} renewals, {rate} B/s per node",
-        wronged.len(),
+        "{nodes} nodes, {LOSS_PERCENT} % loss, {span:?}, seed {seed}: {} false downs, {suspicions} \
+         false suspicions, {} renewals, {rate} B/s per node",
+        false_downs.len(),
         cluster.renewals()
     );
-    assert!(wronged.len() <= FALSE_DOWNS_MAX, "seed {seed}: {wronged:?} were running but were declared down");
+    assert!(
+        false_downs.len() <= FALSE_DOWNS_MAX,
+        "seed {seed}: {false_downs:?} were running but were declared down"
+    );
 }
 
 /// Crashes nodes one after another. Checks that all survivors detect each crash in time, and that no other
 /// node is declared down.
 fn check_kills(nodes: usize, kills: usize, loss_percent: u64, loss: LinkLoss, seed: u64) {
-    let limit = if loss == LinkLoss::ProcessGone { EVIDENT_CRASH_MAX } else { SILENT_CRASH_MAX };
+    let limit = if loss == LinkLoss::ProcessGone { DETECTION_WITH_EVIDENCE_MAX } else { DETECTION_MAX };
     let mut cluster = formed(nodes, loss_percent, seed);
     let begin = cluster.log.len();
     let mut times: Vec<Duration> = Vec::new();
@@ -182,27 +185,27 @@ fn check_single(nodes: usize, apart: Duration, loss_percent: u64, seed: u64) {
 }
 
 #[test]
-fn a_short_share_of_it_all() {
-    check_false_downs(NODES_OF_A_SHARE, seconds(600), 1);
+fn short_endurance_run_meets_the_limits() {
+    check_false_downs(NODES_SHORT, seconds(600), 1);
     for loss_percent in [0, LOSS_PERCENT] {
-        check_kills(NODES_OF_A_SHARE, 3, loss_percent, LinkLoss::Unknown, 2);
-        check_kills(NODES_OF_A_SHARE, 3, loss_percent, LinkLoss::ProcessGone, 3);
+        check_kills(NODES_SHORT, 3, loss_percent, LinkLoss::Unknown, 2);
+        check_kills(NODES_SHORT, 3, loss_percent, LinkLoss::ProcessGone, 3);
     }
     for (apart_s, seed) in [(20, 0), (60, 1)] {
-        check_halves(NODES_OF_A_SHARE, seconds(apart_s), 0, seed);
-        check_single(NODES_OF_A_SHARE, seconds(apart_s), 0, seed);
+        check_halves(NODES_SHORT, seconds(apart_s), 0, seed);
+        check_single(NODES_SHORT, seconds(apart_s), 0, seed);
     }
 }
 
 #[test]
 #[ignore = "simulates a day; takes minutes"]
-fn in_a_day_at_five_percent_loss_hardly_anybody_is_taken_for_dead() {
+fn false_downs_are_rare_in_a_day_at_five_percent_loss() {
     check_false_downs(NODES, seconds(24 * 3_600), 1);
 }
 
 #[test]
 #[ignore = "simulates hours; takes minutes"]
-fn nor_in_the_hours_of_other_clusters() {
+fn false_downs_are_rare_with_other_seeds() {
     (2..5).for_each(|seed| check_false_downs(NODES, seconds(3_600), seed));
 }
 
@@ -229,7 +232,7 @@ fn two_halves_heal() {
 
 #[test]
 #[ignore = "partitions clusters of 64 nodes; takes minutes"]
-fn a_node_that_was_cut_off_comes_back_alone() {
+fn only_the_isolated_node_renews_its_identity() {
     for (apart_s, seeds) in [(20, 8), (60, 8), (600, 4)] {
         for seed in 0..seeds {
             check_single(NODES, seconds(apart_s), if seed < 4 { 0 } else { LOSS_PERCENT }, seed);

@@ -27,7 +27,7 @@ fn is_down_everywhere(cluster: &Cluster, name: &str) -> bool {
 }
 
 #[test]
-fn a_process_that_is_gone_is_down_for_all_within_three_seconds() {
+fn exited_process_is_down_everywhere_within_three_seconds() {
     for (count, observers) in [(5, 4), (16, 15), (16, 1), (32, 31)] {
         let (mut cluster, names) = formed(count, count as u64);
         cluster.kill("n03");
@@ -52,20 +52,20 @@ fn a_process_that_is_gone_is_down_for_all_within_three_seconds() {
 #[test]
 fn forged_evidence_is_refuted() {
     let (mut cluster, names) = formed(8, 3);
-    let doubted = cluster.elapsed();
+    let suspected_at = cluster.elapsed();
     for name in names.iter().filter(|name| *name != "n03") {
         cluster.lose_link(name, "n03", LinkLoss::ProcessGone);
     }
     cluster.run_until(Duration::from_secs(1), Cluster::agrees).expect("the refutation did not spread");
     cluster.run_for(Duration::from_secs(30));
     assert!(cluster.agrees());
-    assert!(cluster.log.iter().any(|(at, _, event)| *at >= doubted && concerns(event, "n03")));
+    assert!(cluster.log.iter().any(|(at, _, event)| *at >= suspected_at && concerns(event, "n03")));
     assert!(!cluster.log.iter().any(|(.., event)| matches!(event, MemberEvent::Down(_))));
     assert_eq!(cluster.renewals(), 0);
 }
 
 #[test]
-fn a_new_link_refutes_as_well() {
+fn new_link_refutes_a_suspicion() {
     let (mut cluster, _) = formed(3, 4);
     // All datagrams are dropped, so only the sync channel can carry the refutation.
     cluster.script = Some(Box::new(|_, _, _, channel| channel == phalanx_membership::Channel::Datagram));
@@ -78,7 +78,7 @@ fn a_new_link_refutes_as_well() {
 }
 
 #[test]
-fn without_evidence_and_for_another_boot_nothing_is_concluded() {
+fn link_loss_without_evidence_or_for_an_old_boot_raises_no_suspicion() {
     let (mut cluster, _) = formed(4, 5);
     cluster.lose_link("n00", "n01", LinkLoss::Unknown);
     // The link is to a boot that has already been replaced.
@@ -103,7 +103,7 @@ fn without_evidence_and_for_another_boot_nothing_is_concluded() {
 }
 
 #[test]
-fn evidence_hastens_a_suspicion_that_runs_already() {
+fn evidence_shortens_an_existing_suspicion() {
     let (mut cluster, _) = formed(3, 6);
     cluster.kill("n02");
     let suspected = |cluster: &Cluster| {
@@ -120,16 +120,16 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
     #[test]
-    fn who_lives_and_is_heard_survives_any_evidence(
+    fn reachable_node_survives_any_false_evidence(
         seed: u64,
-        lies in proptest::collection::vec((0..6_usize, 0..6_usize, 0..3_000_u64), 0..24),
+        false_evidence in proptest::collection::vec((0..6_usize, 0..6_usize, 0..3_000_u64), 0..24),
     ) {
         let (mut cluster, names) = formed(6, seed);
-        for (at, about, pause_ms) in lies {
+        for (at, about, wait_ms) in false_evidence {
             if at != about {
                 cluster.lose_link(&names[at], &names[about], LinkLoss::ProcessGone);
             }
-            cluster.run_for(Duration::from_millis(pause_ms));
+            cluster.run_for(Duration::from_millis(wait_ms));
             cluster.link(&names[at], &names[about.clamp(1, 5)]);
         }
         cluster.run_for(Duration::from_secs(5));

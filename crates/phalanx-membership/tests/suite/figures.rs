@@ -71,8 +71,8 @@ fn false_alarms(count: usize, loss_percent: u64, hours: f64) -> (f64, f64, u64) 
     let node_hours = count as f64 * hours;
     // Events for the same node within the same ten seconds count as one.
     let distinct = |matches: fn(&MemberEvent) -> bool| {
-        let told = cluster.log[begin..].iter().filter(|(.., event)| matches(event));
-        told.map(|(at, _, event)| (format!("{event:?}"), at.as_secs() / 10)).collect::<BTreeSet<_>>().len()
+        let events = cluster.log[begin..].iter().filter(|(.., event)| matches(event));
+        events.map(|(at, _, event)| (format!("{event:?}"), at.as_secs() / 10)).collect::<BTreeSet<_>>().len()
     };
     let suspicions = distinct(|event| matches!(event, MemberEvent::Suspect(_)));
     let declarations = distinct(|event| matches!(event, MemberEvent::Down(_)));
@@ -86,7 +86,8 @@ fn figures() {
     for count in [16, 64] {
         println!("{count} nodes: idle traffic {} B/s per node", quiet_traffic(count));
         for loss_percent in [0, 5, 10] {
-            let [unaided, evident] = [false, true].map(|evidence| kills(count, loss_percent, evidence));
+            let [without_evidence, with_evidence] =
+                [false, true].map(|evidence| kills(count, loss_percent, evidence));
             let seconds = |kills: &[(Duration, Duration)], pick: fn(&(Duration, Duration)) -> Duration| {
                 let mut all: Vec<f64> = kills.iter().map(|times| pick(times).as_secs_f64()).collect();
                 all.sort_unstable_by(f64::total_cmp);
@@ -98,9 +99,9 @@ fn figures() {
                 "{count} nodes, {loss_percent} % loss: first [{}] last [{}] s, with evidence [{}] s; \
                  false suspicions {suspicions:.2}, declarations {declarations:.3} per node and hour, \
                  renewals {renewals}",
-                seconds(&unaided, |times| times.0),
-                seconds(&unaided, |times| times.1),
-                seconds(&evident, |times| times.1)
+                seconds(&without_evidence, |times| times.0),
+                seconds(&without_evidence, |times| times.1),
+                seconds(&with_evidence, |times| times.1)
             );
         }
     }

@@ -8,8 +8,8 @@ mod detection;
 #[cfg(feature = "tokio")]
 mod driver;
 mod endurance;
+mod eviction;
 mod evidence;
 mod figures;
-mod healing;
 mod properties;
-mod removal;
+mod recovery;

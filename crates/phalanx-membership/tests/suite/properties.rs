@@ -16,7 +16,7 @@ const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 
 /// A fault or operation that is applied to the cluster.
 #[derive(Debug, Clone)]
-enum Mishap {
+enum Step {
     Faults {
         loss_percent: u64,
         repeat_percent: u64,
@@ -30,7 +30,7 @@ enum Mishap {
     },
     Drain(usize),
     /// Suspends a node for `ms` milliseconds.
-    Sleep {
+    Suspend {
         node: usize,
         ms: u64,
         kept: usize,
@@ -52,27 +52,27 @@ enum Mishap {
     Wait(u64),
 }
 
-fn mishap() -> impl Strategy<Value = Mishap> {
+fn step() -> impl Strategy<Value = Step> {
     let node = 0..NAMES.len();
     prop_oneof![
         (0..40_u64, 0..20_u64, 1..150_u64).prop_map(|(loss_percent, repeat_percent, latency_ms_max)| {
-            Mishap::Faults { loss_percent, repeat_percent, latency_ms_max }
+            Step::Faults { loss_percent, repeat_percent, latency_ms_max }
         }),
-        node.clone().prop_map(Mishap::Kill),
-        (node.clone(), any::<bool>()).prop_map(|(node, stored)| Mishap::Start { node, stored }),
-        node.clone().prop_map(Mishap::Drain),
-        (node.clone(), 500..25_000_u64, 0..200_usize).prop_map(|(node, ms, kept)| Mishap::Sleep {
+        node.clone().prop_map(Step::Kill),
+        (node.clone(), any::<bool>()).prop_map(|(node, stored)| Step::Start { node, stored }),
+        node.clone().prop_map(Step::Drain),
+        (node.clone(), 500..25_000_u64, 0..200_usize).prop_map(|(node, ms, kept)| Step::Suspend {
             node,
             ms,
             kept
         }),
-        (node.clone(), node.clone()).prop_map(|(at, about)| Mishap::Evidence { at, about }),
-        (node.clone(), node.clone()).prop_map(|(by, node)| Mishap::Remove { by, node }),
-        node.prop_map(Mishap::Leave),
-        any::<u8>().prop_map(Mishap::Partition),
-        Just(Mishap::Heal),
-        (100..40_000_u64).prop_map(Mishap::Wait),
-        (100..4_000_u64).prop_map(Mishap::Wait),
+        (node.clone(), node.clone()).prop_map(|(at, about)| Step::Evidence { at, about }),
+        (node.clone(), node.clone()).prop_map(|(by, node)| Step::Remove { by, node }),
+        node.prop_map(Step::Leave),
+        any::<u8>().prop_map(Step::Partition),
+        Just(Step::Heal),
+        (100..40_000_u64).prop_map(Step::Wait),
+        (100..4_000_u64).prop_map(Step::Wait),
     ]
 }
 
@@ -92,47 +92,47 @@ impl World {
         Self { cluster, running: [true; NAMES.len()], generation: 1, stored: Default::default() }
     }
 
-    fn befall(&mut self, mishap: &Mishap) {
-        match *mishap {
-            Mishap::Faults { loss_percent, repeat_percent, latency_ms_max } => {
+    fn apply(&mut self, step: &Step) {
+        match *step {
+            Step::Faults { loss_percent, repeat_percent, latency_ms_max } => {
                 self.cluster.faults = Faults { loss_percent, repeat_percent, latency_ms_max };
             }
-            Mishap::Kill(node) => self.stop(node),
-            Mishap::Start { node, stored } => self.start(node, stored),
-            Mishap::Drain(node) if self.running[node] => {
+            Step::Kill(node) => self.stop(node),
+            Step::Start { node, stored } => self.start(node, stored),
+            Step::Drain(node) if self.running[node] => {
                 self.cluster.with(NAMES[node], |core, now| core.drain(now));
             }
-            Mishap::Sleep { node, ms, kept } if self.running[node] => {
-                self.cluster.put_to_sleep(NAMES[node]);
+            Step::Suspend { node, ms, kept } if self.running[node] => {
+                self.cluster.suspend(NAMES[node]);
                 self.cluster.run_for(Duration::from_millis(ms));
                 self.cluster.wake(NAMES[node], kept);
             }
-            Mishap::Evidence { at, about } if at != about && self.running[at] => {
+            Step::Evidence { at, about } if at != about && self.running[at] => {
                 self.cluster.lose_link(NAMES[at], NAMES[about], LinkLoss::ProcessGone);
             }
-            Mishap::Remove { by, node } if self.running[by] => {
+            Step::Remove { by, node } if self.running[by] => {
                 let removed = self.cluster.with(NAMES[by], |core, now| core.remove(now, &id(NAMES[node])));
                 if removed.is_ok() {
                     self.stop(node);
                 }
             }
-            Mishap::Leave(node) if self.running[node] => {
+            Step::Leave(node) if self.running[node] => {
                 self.cluster.with(NAMES[node], |core, now| core.leave(now));
                 self.cluster.run_for(Duration::from_secs(1));
                 self.stop(node);
             }
-            Mishap::Partition(mask) => {
+            Step::Partition(mask) => {
                 let side = |bit| NAMES.iter().enumerate().filter(move |(at, _)| mask >> at & 1 == bit);
                 let names = |bit| side(bit).map(|(_, name)| *name).collect::<Vec<_>>();
                 self.cluster.partition(&names(0), &names(1));
             }
-            Mishap::Heal => self.cluster.heal(),
-            Mishap::Wait(ms) => self.cluster.run_for(Duration::from_millis(ms)),
-            Mishap::Drain(_)
-            | Mishap::Leave(_)
-            | Mishap::Sleep { .. }
-            | Mishap::Evidence { .. }
-            | Mishap::Remove { .. } => {}
+            Step::Heal => self.cluster.heal(),
+            Step::Wait(ms) => self.cluster.run_for(Duration::from_millis(ms)),
+            Step::Drain(_)
+            | Step::Leave(_)
+            | Step::Suspend { .. }
+            | Step::Evidence { .. }
+            | Step::Remove { .. } => {}
         }
     }
 
@@ -166,12 +166,12 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
     #[test]
-    fn once_the_faults_stop_all_that_run_agree(
+    fn running_nodes_converge_once_the_faults_stop(
         seed: u64,
-        mishaps in proptest::collection::vec(mishap(), 0..16),
+        steps in proptest::collection::vec(step(), 0..16),
     ) {
         let mut world = World::new(seed);
-        mishaps.iter().for_each(|mishap| world.befall(mishap));
+        steps.iter().for_each(|step| world.apply(step));
         world.cluster.faults = NO_FAULTS;
         world.cluster.heal();
         world.introduce();
@@ -187,7 +187,7 @@ proptest! {
 }
 
 /// Returns valid messages captured from a small cluster, as input for corruption.
-fn honest_messages(seed: u64) -> Vec<Vec<u8>> {
+fn valid_messages(seed: u64) -> Vec<Vec<u8>> {
     let mut cluster = Cluster::new(Config::lan(), seed);
     cluster.faults.loss_percent = 20;
     let captured = cluster.capture();
@@ -211,7 +211,7 @@ enum Junk {
         flips: Vec<(prop::sample::Index, u8)>,
     },
     /// Advances the clock by this many milliseconds.
-    Pause(u64),
+    Wait(u64),
 }
 
 fn junk() -> impl Strategy<Value = Junk> {
@@ -219,7 +219,7 @@ fn junk() -> impl Strategy<Value = Junk> {
     prop_oneof![
         1 => prop::collection::vec(any::<u8>(), 0..200).prop_map(Junk::Bytes),
         8 => (any::<prop::sample::Index>(), flips).prop_map(|(which, flips)| Junk::Damaged { which, flips }),
-        1 => (0..5_000_u64).prop_map(Junk::Pause),
+        1 => (0..5_000_u64).prop_map(Junk::Wait),
     ]
 }
 
@@ -227,12 +227,12 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
     #[test]
-    fn no_bytes_make_it_panic_or_grow_beyond_its_caps(
+    fn arbitrary_bytes_cause_no_panic_or_unbounded_growth(
         seed in 0..4_u64,
         from in prop::sample::select(vec!["a", "b", "c", "d"]),
         junk in prop::collection::vec(junk(), 1..150),
     ) {
-        let honest = honest_messages(seed);
+        let valid = valid_messages(seed);
         let mut now = Cluster::new(Config::lan(), 1).now();
         let mut core = core(now);
         core.handle_peer_reachable(now, Boot { node: id("a"), generation: Generation::from_u64(1) }, None);
@@ -240,14 +240,14 @@ proptest! {
             let bytes = match junk {
                 Junk::Bytes(bytes) => bytes,
                 Junk::Damaged { which, flips } => {
-                    let mut bytes = which.get(&honest).clone();
+                    let mut bytes = which.get(&valid).clone();
                     for (at, with) in flips {
                         let at = at.index(bytes.len());
                         bytes[at] ^= with;
                     }
                     bytes
                 }
-                Junk::Pause(ms) => {
+                Junk::Wait(ms) => {
                     now += Duration::from_millis(ms);
                     core.handle_timeout(now);
                     continue;

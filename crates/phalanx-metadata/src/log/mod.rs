@@ -12,7 +12,7 @@ use phalanx_base::Boot;
 use crate::Key;
 use crate::config::Limits;
 use crate::record::Record;
-use crate::wire::{Line, Part};
+use crate::wire::{Delta, WireRecord};
 
 /// One node's replica of an origin's log.
 #[derive(Debug, Default)]
@@ -35,7 +35,7 @@ pub(crate) struct Log {
 
 /// The reason why a delta was not applied. Nothing was changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum PartError {
+pub(crate) enum DeltaError {
     /// The delta contains no new versions.
     Old,
     /// Versions before the delta are missing.
@@ -67,7 +67,7 @@ impl Log {
     }
 
     /// Returns whether a resync is in progress. The log cannot be relayed until it is complete.
-    pub(crate) fn is_partial(&self) -> bool {
+    pub(crate) fn is_resyncing(&self) -> bool {
         self.known < self.base
     }
 
@@ -80,7 +80,13 @@ impl Log {
     }
 
     /// Returns whether a record fits within the log's limits and `bytes_free`, the space left for all logs.
-    pub(crate) fn has_room(&self, key: &Key, record: &Record, bytes_free: usize, limits: &Limits) -> bool {
+    pub(crate) fn has_capacity(
+        &self,
+        key: &Key,
+        record: &Record,
+        bytes_free: usize,
+        limits: &Limits,
+    ) -> bool {
         let (records, bytes) = self.growth(std::iter::once((key, record)));
         self.len() + records <= limits.log_records_max
             && self.bytes + bytes <= limits.log_bytes_max
@@ -98,12 +104,12 @@ impl Log {
     pub(crate) fn raise_watermark(&mut self, watermark: u64) -> Vec<Key> {
         self.known += 1;
         self.watermark = watermark;
-        self.forget_dead()
+        self.discard_dead()
     }
 
     /// Moves the local node's log and its watermark above a version that a peer claims to have, which makes
     /// all peers resync it.
-    pub(crate) fn outbid(&mut self, claimed: u64) {
+    pub(crate) fn restart_above(&mut self, claimed: u64) {
         self.known = self.known.max(claimed) + 1;
         self.watermark = self.known;
     }
@@ -118,69 +124,69 @@ impl Log {
 
     /// Builds a delta of the surviving records with versions in `from + 1..=to`, as far as they fit into
     /// `budget` bytes, and reduces `budget`. Returns `None` if nothing fits or the range is empty.
-    pub(crate) fn part(&self, origin: &Boot, from: u64, to: u64, room: &mut usize) -> Option<Part> {
-        if from >= to || *room < Part::bytes_empty() {
+    pub(crate) fn delta(&self, origin: &Boot, from: u64, to: u64, budget: &mut usize) -> Option<Delta> {
+        if from >= to || *budget < Delta::bytes_empty() {
             return None;
         }
-        let (mut left, mut reached) = (*room - Part::bytes_empty(), to);
-        let mut lines = Vec::new();
+        let (mut left, mut reached) = (*budget - Delta::bytes_empty(), to);
+        let mut records = Vec::new();
         for (version, key) in self.by_version.range(from + 1..=to) {
             let Some(record) = self.record(key) else { continue };
-            let bytes = Line::bytes_max(key, record);
+            let bytes = WireRecord::bytes_max(key, record);
             if bytes > left {
                 // The delta covers all versions before the record that does not fit.
                 reached = version - 1;
                 break;
             }
             left -= bytes;
-            lines.push(Line::new(*version, key, record, origin));
+            records.push(WireRecord::new(*version, key, record, origin));
         }
         if reached <= from {
             return None;
         }
-        *room = left;
+        *budget = left;
         let (head, watermark) = (self.known, self.watermark);
-        Some(Part { origin: origin.clone(), from, to: reached, head, watermark, lines })
+        Some(Delta { origin: origin.clone(), from, to: reached, head, watermark, records })
     }
 
     /// Applies a delta of another node's log atomically. Returns the keys that changed.
     pub(crate) fn apply(
         &mut self,
-        part: &Part,
+        delta: &Delta,
         bytes_free: usize,
         limits: &Limits,
-    ) -> Result<Vec<Key>, PartError> {
-        let anew = part.watermark > self.base();
-        if anew && part.from > 0 || part.from > self.known {
-            return Err(PartError::Gap);
+    ) -> Result<Vec<Key>, DeltaError> {
+        let starts_resync = delta.watermark > self.base();
+        if starts_resync && delta.from > 0 || delta.from > self.known {
+            return Err(DeltaError::Gap);
         }
-        if !anew && part.to <= self.known {
-            return Err(PartError::Old);
+        if !starts_resync && delta.to <= self.known {
+            return Err(DeltaError::Old);
         }
-        let start = if anew { 0 } else { self.known };
-        let new = part.lines.iter().filter(|line| line.version > start);
+        let start = if starts_resync { 0 } else { self.known };
+        let new = delta.records.iter().filter(|wire| wire.version > start);
         let new: Vec<(u64, Key, Record)> =
-            new.map(|line| (line.version, line.key.clone(), line.record(&part.origin))).collect();
+            new.map(|wire| (wire.version, wire.key.clone(), wire.record(&delta.origin))).collect();
         // During a resync, the new records may coexist with the old ones.
-        let times = if anew || self.is_partial() { 2 } else { 1 };
+        let times = if starts_resync || self.is_resyncing() { 2 } else { 1 };
         let (records, bytes) = self.growth(new.iter().map(|(_, key, record)| (key, record)));
         if self.len() + records > limits.log_records_max.saturating_mul(times)
             || self.bytes + bytes > limits.log_bytes_max.saturating_mul(times)
             || bytes > bytes_free
         {
-            return Err(PartError::TooLarge);
+            return Err(DeltaError::TooLarge);
         }
-        if anew {
-            (self.known, self.base) = (0, part.head);
+        if starts_resync {
+            (self.known, self.base) = (0, delta.head);
             self.stale.clear();
         }
-        Ok(self.advance(part, new))
+        Ok(self.advance(delta, new))
     }
 
-    fn advance(&mut self, part: &Part, new: Vec<(u64, Key, Record)>) -> Vec<Key> {
-        if self.is_partial() {
-            self.base = self.base.min(part.head);
-            let covered = self.by_version.range(self.known + 1..=part.to).map(|(version, _)| *version);
+    fn advance(&mut self, delta: &Delta, new: Vec<(u64, Key, Record)>) -> Vec<Key> {
+        if self.is_resyncing() {
+            self.base = self.base.min(delta.head);
+            let covered = self.by_version.range(self.known + 1..=delta.to).map(|(version, _)| *version);
             self.stale.extend(covered);
         }
         let mut changed = Vec::with_capacity(new.len());
@@ -189,18 +195,18 @@ impl Log {
             changed.push(key.clone());
             changed.extend(self.put(version, key, record));
         }
-        self.known = part.to;
-        self.watermark = self.watermark.max(part.watermark);
-        if !self.is_partial() {
+        self.known = delta.to;
+        self.watermark = self.watermark.max(delta.watermark);
+        if !self.is_resyncing() {
             for version in std::mem::take(&mut self.stale) {
                 changed.extend(self.delete(version));
             }
-            changed.extend(self.forget_dead());
+            changed.extend(self.discard_dead());
         }
         changed
     }
 
-    fn forget_dead(&mut self) -> Vec<Key> {
+    fn discard_dead(&mut self) -> Vec<Key> {
         let versions: Vec<u64> = self.dead.range(..=self.watermark).copied().collect();
         versions.into_iter().filter_map(|version| self.delete(version)).collect()
     }

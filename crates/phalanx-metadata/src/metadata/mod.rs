@@ -1,8 +1,8 @@
 //! The metadata core: local reads and writes, messages from other control nodes, and the resulting output.
 
-mod exchanging;
-mod keeping;
-mod writing;
+mod anti_entropy;
+mod maintenance;
+mod writes;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -12,14 +12,14 @@ use phalanx_base::{Boot, NodeId, planted};
 
 use crate::changes::MetadataEvent;
 use crate::clock::HybridClock;
-use crate::clocks::{self, Clocks, Verdict};
 use crate::config::{MetadataConfig, Rule};
-use crate::hearing::{Hearing, STILL_MIN};
-use crate::memory::{self, Memory, RestoreError};
 use crate::origins::Origins;
+use crate::peer_clocks::{self, ClockStatus, PeerClocks};
 use crate::peers::Peers;
 use crate::random::Random;
+use crate::recovery::{self, Recovery, RestoreError};
 use crate::replica::{Entry, Replica};
+use crate::sync_status::{SUSPENSION_MIN, SyncStatus};
 use crate::wire::{Message, Position};
 use crate::{Key, Table};
 
@@ -114,15 +114,15 @@ pub struct Metadata {
     boot: Boot,
     replica: Replica,
     clock: HybridClock,
-    clocks: Clocks,
+    clocks: PeerClocks,
     origins: Origins,
     peers: Peers,
-    memory: Memory,
-    hearing: Hearing,
+    recovery: Recovery,
+    sync_status: SyncStatus,
     /// Whether the node last had restored records that no log has, and whether peers must be notified that it
     /// no longer does.
-    held_back: bool,
-    is_to_announce: bool,
+    had_unconfirmed: bool,
+    is_announce_due: bool,
     random: Random,
     /// The local log's records that lose to another log's, each with the time since when.
     losing: BTreeMap<Key, Instant>,
@@ -144,8 +144,8 @@ pub struct Metadata {
     /// had.
     origin_ms: i64,
     origin_ms_max: i64,
-    parts_refused: u64,
-    records_without_room: u64,
+    deltas_refused: u64,
+    records_dropped: u64,
 }
 
 impl Metadata {
@@ -158,28 +158,28 @@ impl Metadata {
         Self {
             replica: Replica::new(boot.clone(), config),
             clock: HybridClock::new(boot.node.clone()),
-            clocks: Clocks::new(now),
+            clocks: PeerClocks::new(now),
             origins: Origins::new(now, boot.clone()),
             peers: Peers::default(),
-            memory: Memory::new(now),
-            hearing: Hearing::new(now),
-            held_back: false,
-            is_to_announce: false,
+            recovery: Recovery::new(now),
+            sync_status: SyncStatus::new(now),
+            had_unconfirmed: false,
+            is_announce_due: false,
             random,
             losing: BTreeMap::new(),
             push_target: 0,
             flush_at: None,
             exchange_at: now + phase,
-            sweep_at: now + keeping::SWEEP_INTERVAL,
-            compact_at: now + keeping::COMPACT_INTERVAL,
+            sweep_at: now + maintenance::SWEEP_INTERVAL,
+            compact_at: now + maintenance::COMPACT_INTERVAL,
             now,
             unix_ms,
             wall_unix_ms: unix_ms,
             latest_unix_ms: 0,
             origin_ms: i64::MIN,
             origin_ms_max: i64::MIN,
-            parts_refused: 0,
-            records_without_room: 0,
+            deltas_refused: 0,
+            records_dropped: 0,
             boot,
         }
     }
@@ -212,7 +212,7 @@ impl Metadata {
     /// return restored records, which may be stale.
     #[must_use]
     pub fn is_whole(&self) -> bool {
-        self.has_asked() && (self.hearing.has_heard() || !self.refuses(true))
+        self.has_asked() && (self.sync_status.has_synced() || !self.is_rejecting_log(true))
     }
 
     /// Returns whether this node has stopped waiting to sync: it has synced with all live control nodes and
@@ -221,7 +221,7 @@ impl Metadata {
     /// input.
     #[must_use]
     pub fn has_asked(&self) -> bool {
-        self.hearing.has_asked()
+        self.sync_status.is_settled()
     }
 
     /// Returns how many milliseconds this node's wall clock is ahead of most others, or behind if negative.
@@ -236,9 +236,9 @@ impl Metadata {
     /// most clocks agree on another time.
     #[must_use]
     pub fn time_ahead_ms(&self) -> i64 {
-        match self.clocks.judge(self.now, self.wall_unix_ms) {
-            Verdict::Behind(by_ms) => by_ms,
-            Verdict::Right | Verdict::Unknown => 0,
+        match self.clocks.status(self.now, self.wall_unix_ms) {
+            ClockStatus::Skewed(by_ms) => by_ms,
+            ClockStatus::InSync | ClockStatus::Unknown => 0,
         }
     }
 
@@ -263,8 +263,8 @@ impl Metadata {
             logs: logs.len(),
             records: logs.values().map(crate::log::Log::len).sum(),
             bytes: self.replica.bytes(),
-            parts_refused: self.parts_refused,
-            records_without_room: self.records_without_room,
+            parts_refused: self.deltas_refused,
+            records_without_room: self.records_dropped,
         }
     }
 
@@ -273,14 +273,14 @@ impl Metadata {
     /// are included.
     #[must_use]
     pub fn snapshot(&self, unix_ms: u64) -> Bytes {
-        let of_many = |key: &Key| self.replica.rule(key.table()) == Some(Rule::LastWriter);
-        let winners = self.replica.winners().filter(|(key, _)| of_many(key));
+        let is_last_writer = |key: &Key| self.replica.rule(key.table()) == Some(Rule::LastWriter);
+        let winners = self.replica.winners().filter(|(key, _)| is_last_writer(key));
         // Keep the records of undeclared tables, which a later version of the application may read.
-        let unread = self.replica.remembered().iter();
-        let unread = unread.filter(|(key, _)| self.replica.rule(key.table()).is_none());
-        let records: BTreeMap<_, _> = winners.chain(unread).collect();
-        let coverage = self.memory.coverage(self.now, self.time(unix_ms));
-        memory::encode(&self.boot.node, coverage, records.into_iter())
+        let undeclared = self.replica.restored().iter();
+        let undeclared = undeclared.filter(|(key, _)| self.replica.rule(key.table()).is_none());
+        let records: BTreeMap<_, _> = winners.chain(undeclared).collect();
+        let coverage = self.recovery.coverage(self.now, self.time(unix_ms));
+        recovery::encode(&self.boot.node, coverage, records.into_iter())
     }
 
     /// Restores a snapshot, preferably before the first message, and returns its number of records.
@@ -297,12 +297,12 @@ impl Metadata {
         if snapshot.len() > self.replica.config().limits.total_bytes_max {
             return Err(RestoreError::TooLarge { bytes: snapshot.len() });
         }
-        let held = memory::decode(snapshot)?;
-        let count = held.records.len();
+        let decoded = recovery::decode(snapshot)?;
+        let count = decoded.records.len();
         // New writes must get later timestamps than the restored records.
-        held.records.values().for_each(|record| self.clock.follow(&record.stamp));
-        self.memory.hold(now, held.coverage);
-        self.replica.remember(held.records);
+        decoded.records.values().for_each(|record| self.clock.advance_to(&record.timestamp));
+        self.recovery.start(now, decoded.coverage);
+        self.replica.set_restored(decoded.records);
         Ok(count)
     }
 
@@ -315,18 +315,18 @@ impl Metadata {
     /// most [`NODES_MAX`](crate::NODES_MAX) nodes are accepted.
     pub fn handle_roster(&mut self, now: Instant, known: &[Boot], live: &[NodeId]) {
         self.advance(now);
-        self.origins.roster(now, known, live);
-        self.peers.forgive();
-        self.look_around();
+        self.origins.set_roster(now, known, live);
+        self.peers.clear_declined();
+        self.update_sync_status();
     }
 
     /// Handles a new link to the control node `peer`, and records its generation.
     pub fn handle_peer_up(&mut self, now: Instant, peer: &Boot) {
         self.advance(now);
-        self.origins.linked(now, peer);
+        self.origins.handle_link(now, peer);
         self.clocks.forget(&peer.node);
         if peer.node != self.boot.node && self.peers.up(&peer.node, self.push_target) {
-            self.greet();
+            self.pull_from_new_peer();
         }
     }
 
@@ -341,27 +341,27 @@ impl Metadata {
     pub fn handle_timeout(&mut self, now: Instant, unix_ms: u64) {
         self.tick(now, unix_ms);
         if self.sweep_at <= now {
-            self.sweep_at = now + keeping::SWEEP_INTERVAL;
+            self.sweep_at = now + maintenance::SWEEP_INTERVAL;
             self.sweep();
         }
         if self.compact_at <= now {
-            self.compact_at = now + keeping::COMPACT_INTERVAL;
+            self.compact_at = now + maintenance::COMPACT_INTERVAL;
             self.compact();
         }
         if self.flush_at.is_some_and(|at| at <= now) {
             self.flush_at = None;
             self.push_target = self.replica.own_log().known();
-            if std::mem::take(&mut self.is_to_announce) {
-                self.peers.ask_all();
+            if std::mem::take(&mut self.is_announce_due) {
+                self.peers.send_digest_to_all();
             }
         }
         if self.exchange_at <= now {
             self.exchange_at = now + EXCHANGE_INTERVAL;
             self.exchange();
         }
-        self.greet();
-        self.settle();
-        self.correct();
+        self.pull_from_new_peer();
+        self.advance_recovery();
+        self.correct_timestamps();
     }
 
     /// Returns when [`handle_timeout`](Self::handle_timeout) must be called next.
@@ -379,8 +379,8 @@ impl Metadata {
     /// Advances the monotonic time. A long gap means that the node was suspended, and that peers may have
     /// taken over its work.
     fn advance(&mut self, now: Instant) {
-        if now.saturating_duration_since(self.now) >= STILL_MIN {
-            self.hearing.stood_still(now);
+        if now.saturating_duration_since(self.now) >= SUSPENSION_MIN {
+            self.sync_status.resume(now);
         }
         self.now = self.now.max(now);
     }
@@ -389,17 +389,17 @@ impl Metadata {
         self.advance(now);
         (self.wall_unix_ms, self.unix_ms) = (unix_ms, self.time(unix_ms));
         let origin_ms = self.clocks.origin_ms(self.now, self.unix_ms);
-        if !clocks::agree(origin_ms, self.origin_ms) {
+        if !peer_clocks::agree(origin_ms, self.origin_ms) {
             // Logs that were rejected for their timestamps may be acceptable now.
-            self.peers.forgive();
+            self.peers.clear_declined();
         }
         (self.origin_ms, self.origin_ms_max) = (origin_ms, self.origin_ms_max.max(origin_ms));
     }
 
     /// Returns the effective wall time when the local clock shows `unix_ms`.
     fn time(&self, unix_ms: u64) -> u64 {
-        match self.clocks.judge(self.now, unix_ms) {
-            Verdict::Behind(by_ms) if !planted!("own-clock-only") => unix_ms.saturating_add_signed(by_ms),
+        match self.clocks.status(self.now, unix_ms) {
+            ClockStatus::Skewed(by_ms) if !planted!("own-clock-only") => unix_ms.saturating_add_signed(by_ms),
             _ => unix_ms,
         }
     }

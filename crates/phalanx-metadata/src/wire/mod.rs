@@ -24,24 +24,24 @@ pub(crate) const VERSION_MAX: u64 = 1 << 60;
 /// The wire version, which is the first byte of every message.
 const WIRE_VERSION: u8 = 1;
 /// The maximum encoded size of a record's integers and length prefixes.
-const LINE_OVERHEAD_BYTES: usize = 72;
+const RECORD_WIRE_OVERHEAD_BYTES: usize = 72;
 /// The maximum encoded size of a delta without its records.
-const PART_OVERHEAD_BYTES: usize = NodeId::LENGTH_MAX + 64;
+const DELTA_OVERHEAD_BYTES: usize = NodeId::LENGTH_MAX + 64;
 /// The space for deltas in one message.
-pub(crate) const MESSAGE_ROOM_BYTES: usize = MESSAGE_BYTES_MAX - 64;
+pub(crate) const PAYLOAD_BYTES_MAX: usize = MESSAGE_BYTES_MAX - 64;
 
 const _: () = assert!(
-    PART_OVERHEAD_BYTES
-        + LINE_OVERHEAD_BYTES
+    DELTA_OVERHEAD_BYTES
+        + RECORD_WIRE_OVERHEAD_BYTES
         + crate::Table::BYTES_MAX
         + Key::NAME_BYTES_MAX
         + NodeId::LENGTH_MAX
         + VALUE_BYTES_MAX
-        < MESSAGE_ROOM_BYTES,
+        < PAYLOAD_BYTES_MAX,
     "any record must fit into a message"
 );
 const _: () = assert!(
-    2 * LOGS_MAX * (NodeId::LENGTH_MAX + 32) < MESSAGE_ROOM_BYTES,
+    2 * LOGS_MAX * (NodeId::LENGTH_MAX + 32) < PAYLOAD_BYTES_MAX,
     "a digest of all logs must fit into a message"
 );
 
@@ -57,12 +57,12 @@ pub(crate) enum Body {
     Digest(Digest),
     /// The response to a digest: the deltas that its sender lacks.
     Answer {
-        parts: Vec<Part>,
+        deltas: Vec<Delta>,
         /// Whether more deltas remain, which the peer gets by pulling again.
         more: bool,
     },
     /// A delta with the sender's own recent writes.
-    Push(Part),
+    Push(Delta),
 }
 
 /// A summary of a node's state: its version vector and tombstone coverage.
@@ -73,7 +73,7 @@ pub(crate) struct Digest {
     pub(crate) declined: Vec<Boot>,
     pub(crate) coverage: Coverage,
     /// Whether the receiver should also pull the versions that it lacks.
-    pub(crate) both: bool,
+    pub(crate) push_pull: bool,
 }
 
 /// A node's position in one log: an entry of its version vector.
@@ -97,7 +97,7 @@ pub(crate) struct Coverage {
 
 /// A delta of one log: all surviving records with versions in `from + 1..=to`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Part {
+pub(crate) struct Delta {
     pub(crate) origin: Boot,
     pub(crate) from: u64,
     pub(crate) to: u64,
@@ -106,12 +106,12 @@ pub(crate) struct Part {
     /// The version up to which tombstones may have been discarded.
     pub(crate) watermark: u64,
     /// The records, in version order.
-    pub(crate) lines: Vec<Line>,
+    pub(crate) records: Vec<WireRecord>,
 }
 
 /// The wire form of one record of a log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Line {
+pub(crate) struct WireRecord {
     pub(crate) version: u64,
     pub(crate) key: Key,
     unix_ms: u64,
@@ -159,22 +159,22 @@ impl Message {
             return Err(DecodeError::Version);
         };
         match postcard::take_from_bytes::<Self>(body) {
-            Ok((message, [])) if message.is_sound() => Ok(message),
+            Ok((message, [])) if message.is_valid() => Ok(message),
             _ => Err(DecodeError::Malformed),
         }
     }
 
-    fn is_sound(&self) -> bool {
+    fn is_valid(&self) -> bool {
         match &self.0 {
-            Body::Digest(digest) => digest.is_sound(),
-            Body::Answer { parts, .. } => parts.len() <= LOGS_MAX && parts.iter().all(Part::is_sound),
-            Body::Push(part) => part.is_sound(),
+            Body::Digest(digest) => digest.is_valid(),
+            Body::Answer { deltas, .. } => deltas.len() <= LOGS_MAX && deltas.iter().all(Delta::is_valid),
+            Body::Push(delta) => delta.is_valid(),
         }
     }
 }
 
 impl Digest {
-    fn is_sound(&self) -> bool {
+    fn is_valid(&self) -> bool {
         let sane = |position: &Position| position.known <= VERSION_MAX && position.ahead <= VERSION_MAX;
         self.positions.len() <= LOGS_MAX
             && self.declined.len() <= LOGS_MAX
@@ -183,32 +183,34 @@ impl Digest {
     }
 }
 
-impl Part {
-    fn is_sound(&self) -> bool {
-        let inside = |line: &Line| self.from < line.version && line.version <= self.to && line.is_sound();
+impl Delta {
+    fn is_valid(&self) -> bool {
+        let inside = |record: &WireRecord| {
+            self.from < record.version && record.version <= self.to && record.is_valid()
+        };
         self.from < self.to
             && self.to <= self.head
             && self.head <= VERSION_MAX
             && self.watermark <= self.head
-            && self.lines.iter().all(inside)
-            && self.lines.is_sorted_by(|a, b| a.version < b.version)
+            && self.records.iter().all(inside)
+            && self.records.is_sorted_by(|a, b| a.version < b.version)
     }
 
     /// Returns the maximum encoded size of a delta without its records.
     pub(crate) const fn bytes_empty() -> usize {
-        PART_OVERHEAD_BYTES
+        DELTA_OVERHEAD_BYTES
     }
 }
 
-impl Line {
+impl WireRecord {
     pub(crate) fn new(version: u64, key: &Key, record: &Record, origin: &Boot) -> Self {
-        let Record { stamp, order, content } = record;
+        let Record { timestamp, order, content } = record;
         Self {
             version,
             key: key.clone(),
-            unix_ms: stamp.unix_ms,
-            counter: stamp.counter,
-            writer: (stamp.writer != origin.node).then(|| stamp.writer.clone()),
+            unix_ms: timestamp.unix_ms,
+            counter: timestamp.counter,
+            writer: (timestamp.writer != origin.node).then(|| timestamp.writer.clone()),
             order: (*order != Order::default()).then_some(*order),
             content: content.clone(),
         }
@@ -216,17 +218,17 @@ impl Line {
 
     pub(crate) fn record(&self, origin: &Boot) -> Record {
         let writer = self.writer.as_ref().unwrap_or(&origin.node).clone();
-        let stamp = Stamp { unix_ms: self.unix_ms, counter: self.counter, writer };
-        Record { stamp, order: self.order.unwrap_or_default(), content: self.content.clone() }
+        let timestamp = Stamp { unix_ms: self.unix_ms, counter: self.counter, writer };
+        Record { timestamp, order: self.order.unwrap_or_default(), content: self.content.clone() }
     }
 
     /// Returns the maximum encoded size of a record.
     pub(crate) fn bytes_max(key: &Key, record: &Record) -> usize {
         let value = if let Content::Value(value) = &record.content { value.len() } else { 0 };
-        LINE_OVERHEAD_BYTES + key.bytes() + record.stamp.writer.as_str().len() + value
+        RECORD_WIRE_OVERHEAD_BYTES + key.bytes() + record.timestamp.writer.as_str().len() + value
     }
 
-    fn is_sound(&self) -> bool {
+    fn is_valid(&self) -> bool {
         !matches!(&self.content, Content::Value(value) if value.len() > VALUE_BYTES_MAX)
     }
 }

@@ -21,7 +21,7 @@ fn record() -> impl Strategy<Value = Record> {
     ];
     (any::<u64>(), any::<u32>(), boot(), any::<(u64, u64)>(), content).prop_map(
         |(unix_ms, counter, writer, (first, second), content)| Record {
-            stamp: Stamp { unix_ms, counter, writer: writer.node },
+            timestamp: Stamp { unix_ms, counter, writer: writer.node },
             order: Order(first, second),
             content,
         },
@@ -29,20 +29,20 @@ fn record() -> impl Strategy<Value = Record> {
 }
 
 prop_compose! {
-    fn part()(
+    fn delta()(
         origin in boot(),
         records in prop::collection::vec((1..9_u64, "[a-z]{1,9}", record()), 0..6),
         (from, more, beyond) in (0..1_u64 << 40, 1..9_u64, 0..99_u64),
-    ) -> Part {
+    ) -> Delta {
         let mut version = from;
-        let mut lines = Vec::new();
+        let mut encoded = Vec::new();
         for (step, name, record) in records {
             version += step;
             let key = Key::new(Table::new("jobs").unwrap(), &name).unwrap();
-            lines.push(Line::new(version, &key, &record, &origin));
+            encoded.push(WireRecord::new(version, &key, &record, &origin));
         }
         let to = version + more;
-        Part { origin, from, to, head: to + beyond, watermark: to, lines }
+        Delta { origin, from, to, head: to + beyond, watermark: to, records: encoded }
     }
 }
 
@@ -57,13 +57,14 @@ fn message() -> impl Strategy<Value = Message> {
     let digest =
         (prop::collection::vec(position, 0..5), prop::collection::vec(boot(), 0..3), coverage, any());
     prop_oneof![
-        digest.prop_map(|(mut positions, declined, coverage, both)| {
+        digest.prop_map(|(mut positions, declined, coverage, push_pull)| {
             positions.sort_by(|a, b| a.origin.cmp(&b.origin));
             positions.dedup_by(|a, b| a.origin == b.origin);
-            Body::Digest(Digest { positions, declined, coverage, both })
+            Body::Digest(Digest { positions, declined, coverage, push_pull })
         }),
-        (prop::collection::vec(part(), 0..3), any()).prop_map(|(parts, more)| Body::Answer { parts, more }),
-        part().prop_map(Body::Push),
+        (prop::collection::vec(delta(), 0..3), any())
+            .prop_map(|(deltas, more)| Body::Answer { deltas, more }),
+        delta().prop_map(Body::Push),
     ]
     .prop_map(Message)
 }
@@ -74,7 +75,7 @@ fn any<T: Arbitrary>() -> impl Strategy<Value = T> {
 
 proptest! {
     #[test]
-    fn a_message_encodes_to_itself(message in message()) {
+    fn message_round_trips_and_truncation_is_rejected(message in message()) {
         let bytes = message.encode();
         prop_assert_eq!(Message::decode(&bytes), Ok(message));
         for end in 0..bytes.len() {
@@ -83,7 +84,7 @@ proptest! {
     }
 
     #[test]
-    fn damaged_messages_are_refused_or_sound(message in message(), flips in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..5)) {
+    fn damaged_messages_are_rejected_or_valid(message in message(), flips in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..5)) {
         let mut bytes = message.encode().to_vec();
         for (at, with) in flips {
             let at = at.index(bytes.len());
@@ -95,47 +96,53 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_make_it_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
+    fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
         let _ = Message::decode(&bytes);
         let _ = Message::decode(&[&[WIRE_VERSION][..], &bytes].concat());
     }
 
     #[test]
-    fn a_line_takes_no_more_than_is_reckoned(record in record(), version in 0..VERSION_MAX, origin in boot()) {
+    fn encoded_sizes_are_within_their_bounds(record in record(), version in 0..VERSION_MAX, origin in boot()) {
         let key = Key::new(Table::new("jobs").unwrap(), "a").unwrap();
-        let bytes = postcard::to_stdvec(&Line::new(version, &key, &record, &origin)).unwrap();
-        prop_assert!(bytes.len() <= Line::bytes_max(&key, &record));
-        let empty = Part { origin, from: version, to: u64::MAX, head: u64::MAX, watermark: u64::MAX, lines: vec![] };
-        prop_assert!(postcard::to_stdvec(&empty).unwrap().len() + 4 <= Part::bytes_empty());
+        let bytes = postcard::to_stdvec(&WireRecord::new(version, &key, &record, &origin)).unwrap();
+        prop_assert!(bytes.len() <= WireRecord::bytes_max(&key, &record));
+        let empty = Delta { origin, from: version, to: u64::MAX, head: u64::MAX, watermark: u64::MAX, records: vec![] };
+        prop_assert!(postcard::to_stdvec(&empty).unwrap().len() + 4 <= Delta::bytes_empty());
     }
 }
 
 #[test]
-fn what_contradicts_itself_is_refused() {
+fn inconsistent_deltas_are_rejected() {
     let origin = Boot { node: NodeId::new("a").unwrap(), generation: Generation::from_u64(1) };
     let key = Key::new(Table::new("jobs").unwrap(), "a").unwrap();
-    let stamp = Stamp { unix_ms: 1, counter: 0, writer: origin.node.clone() };
-    let of = |bytes: usize| Record {
-        stamp: stamp.clone(),
+    let timestamp = Stamp { unix_ms: 1, counter: 0, writer: origin.node.clone() };
+    let record_of_size = |bytes: usize| Record {
+        timestamp: timestamp.clone(),
         order: Order::default(),
         content: Content::Value(vec![0; bytes].into()),
     };
-    let line = |version, bytes| Line::new(version, &key, &of(bytes), &origin);
-    let part =
-        |from, to, head, watermark, lines| Part { origin: origin.clone(), from, to, head, watermark, lines };
-    let decode = |part: Part| Message::decode(&Message(Body::Push(part)).encode());
-    assert!(decode(part(0, 2, 2, 2, vec![line(1, 9), line(2, VALUE_BYTES_MAX)])).is_ok());
-    for part in [
-        part(2, 2, 2, 0, vec![]),
-        part(0, 3, 2, 0, vec![]),
-        part(0, 2, 2, 3, vec![]),
-        part(0, 2, VERSION_MAX + 1, 0, vec![]),
-        part(0, 2, 2, 0, vec![line(0, 1)]),
-        part(0, 2, 2, 0, vec![line(3, 1)]),
-        part(0, 2, 2, 0, vec![line(2, 1), line(1, 1)]),
-        part(0, 2, 2, 0, vec![line(1, VALUE_BYTES_MAX + 1)]),
+    let wire_record = |version, bytes| WireRecord::new(version, &key, &record_of_size(bytes), &origin);
+    let delta = |from, to, head, watermark, encoded| Delta {
+        origin: origin.clone(),
+        from,
+        to,
+        head,
+        watermark,
+        records: encoded,
+    };
+    let decode = |delta: Delta| Message::decode(&Message(Body::Push(delta)).encode());
+    assert!(decode(delta(0, 2, 2, 2, vec![wire_record(1, 9), wire_record(2, VALUE_BYTES_MAX)])).is_ok());
+    for delta in [
+        delta(2, 2, 2, 0, vec![]),
+        delta(0, 3, 2, 0, vec![]),
+        delta(0, 2, 2, 3, vec![]),
+        delta(0, 2, VERSION_MAX + 1, 0, vec![]),
+        delta(0, 2, 2, 0, vec![wire_record(0, 1)]),
+        delta(0, 2, 2, 0, vec![wire_record(3, 1)]),
+        delta(0, 2, 2, 0, vec![wire_record(2, 1), wire_record(1, 1)]),
+        delta(0, 2, 2, 0, vec![wire_record(1, VALUE_BYTES_MAX + 1)]),
     ] {
-        assert_eq!(decode(part), Err(DecodeError::Malformed));
+        assert_eq!(decode(delta), Err(DecodeError::Malformed));
     }
     let bytes = MESSAGE_BYTES_MAX + 1;
     assert_eq!(Message::decode(&vec![WIRE_VERSION; bytes]), Err(DecodeError::TooLarge { bytes }));

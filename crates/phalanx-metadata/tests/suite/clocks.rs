@@ -35,7 +35,7 @@ fn all_see(cluster: &Cluster, key: &Key, expected: &str) -> bool {
 }
 
 #[test]
-fn a_clock_that_was_hours_ahead_for_some_seconds_costs_nothing() {
+fn clock_that_is_briefly_hours_ahead_loses_no_write() {
     for nodes in [2, 3] {
         let (mut cluster, [before, meanwhile, both]) =
             (cluster(nodes), ["1", "2", "3"].map(|name| key("jobs", name)));
@@ -74,7 +74,7 @@ fn a_clock_that_was_hours_ahead_for_some_seconds_costs_nothing() {
 }
 
 #[test]
-fn a_clock_that_was_hours_behind_for_some_seconds_costs_nothing() {
+fn clock_that_is_briefly_hours_behind_loses_no_write() {
     let (mut cluster, key) = (cluster(2), key("jobs", "1"));
     set(&mut cluster, "b", &key, "before");
     cluster.run_for(Duration::from_secs(1));
@@ -90,14 +90,14 @@ fn a_clock_that_was_hours_behind_for_some_seconds_costs_nothing() {
 
 /// Writes made with a correct clock keep their timestamps while the node re-learns which clocks are right.
 #[test]
-fn a_clock_that_jumps_back_while_links_come_up_takes_nothing_back() {
+fn clock_that_jumps_back_while_links_come_up_reverts_no_write() {
     let (mut cluster, key) = (cluster(3), key("jobs", "1"));
     set(&mut cluster, "a", &key, "before");
     cluster.run_for(Duration::from_secs(1));
     set(&mut cluster, "b", &key, "after");
     cluster.run_for(Duration::from_secs(1));
     cluster.set_clock("b", -15 * HOUR_MS);
-    cluster.tell();
+    cluster.notify();
     for _ in 0..20 {
         cluster.run_for(Duration::from_secs(1));
         assert!(all_see(&cluster, &key, "after"), "{}", cluster.describe());
@@ -109,7 +109,7 @@ fn a_clock_that_jumps_back_while_links_come_up_takes_nothing_back() {
 
 /// All clocks jump together, as when they follow a faulty time server, and are then set back one by one.
 #[test]
-fn a_cluster_that_was_hours_ahead_as_a_whole_comes_back() {
+fn cluster_recovers_after_all_clocks_were_hours_ahead() {
     let (mut cluster, key) = (cluster(3), key("jobs", "1"));
     NAMES[..3].iter().for_each(|name| cluster.set_clock(name, 5 * HOUR_MS));
     set(&mut cluster, "c", &key, "ahead");
@@ -130,7 +130,7 @@ fn a_cluster_that_was_hours_ahead_as_a_whole_comes_back() {
 
 /// A node starts with a wrong clock, and then restarts from the snapshot that it wrote with that clock.
 #[test]
-fn a_clock_that_is_wrong_at_a_start_costs_no_more_than_that_start() {
+fn wrong_clock_at_startup_does_not_affect_the_next_boot() {
     for ahead_ms in [5 * HOUR_MS, -5 * HOUR_MS, -400_000 * HOUR_MS] {
         let (mut cluster, [one, two]) = (cluster(3), ["1", "2"].map(|name| key("jobs", name)));
         set(&mut cluster, "c", &one, "before");
@@ -141,13 +141,13 @@ fn a_clock_that_is_wrong_at_a_start_costs_no_more_than_that_start() {
         cluster.set_clock("c", ahead_ms);
         cluster.with("c", |core, now, unix_ms| core.restore(now, unix_ms, &stored)).unwrap();
         set(&mut cluster, "c", &two, "at the start");
-        cluster.tell();
+        cluster.notify();
         cluster.run_for(Duration::from_secs(5));
         let stored = cluster.with("c", |core, _, unix_ms| core.snapshot(unix_ms));
         cluster.kill("c");
         cluster.start("c", 3, 0);
         cluster.with("c", |core, now, unix_ms| core.restore(now, unix_ms, &stored)).unwrap();
-        cluster.tell();
+        cluster.notify();
         cluster.run_for(Duration::from_secs(40));
         assert!(all_see(&cluster, &one, "before"), "{ahead_ms}: {}", cluster.describe());
         assert!(all_see(&cluster, &two, "at the start"), "{ahead_ms}: {}", cluster.describe());
@@ -159,8 +159,8 @@ fn a_clock_that_is_wrong_at_a_start_costs_no_more_than_that_start() {
 
 /// All three clocks differ, and the correct one is the median.
 #[test]
-fn a_node_with_a_wrong_clock_is_whole_once_it_knows_what_the_others_know() {
-    for remembers in [false, true] {
+fn node_with_a_wrong_clock_gets_in_sync_with_its_peers() {
+    for restores in [false, true] {
         let (mut cluster, [one, two]) = (cluster(3), ["1", "2"].map(|name| key("jobs", name)));
         set(&mut cluster, "a", &one, "before");
         cluster.run_for(Duration::from_secs(1));
@@ -170,10 +170,10 @@ fn a_node_with_a_wrong_clock_is_whole_once_it_knows_what_the_others_know() {
         cluster.run_for(Duration::from_secs(30));
         cluster.set_clock("b", 24 * HOUR_MS);
         cluster.start("a", 2, -16 * HOUR_MS);
-        if remembers {
+        if restores {
             cluster.with("a", |core, now, unix_ms| core.restore(now, unix_ms, &stored)).unwrap();
         }
-        cluster.tell();
+        cluster.notify();
         let took = cluster.run_until(LISTEN, |cluster| cluster.core("a").is_whole());
         assert!(took.is_some(), "{}", cluster.describe());
         assert_eq!(value(&cluster, "a", &one).as_deref(), Some("before"), "after {took:?}");
@@ -186,12 +186,12 @@ fn a_node_with_a_wrong_clock_is_whole_once_it_knows_what_the_others_know() {
 
 /// With two clocks, the correct one cannot be determined.
 #[test]
-fn a_node_that_refuses_the_other_for_its_clock_is_not_whole_until_a_clock_is_set() {
+fn node_that_rejects_its_only_peer_for_skew_is_not_in_sync_until_the_clock_is_set() {
     let (mut cluster, key) = (cluster(2), key("jobs", "1"));
     set(&mut cluster, "b", &key, "before");
     cluster.kill("a");
     cluster.start("a", 2, -16 * HOUR_MS);
-    cluster.tell();
+    cluster.notify();
     cluster.run_for(LISTEN * 6);
     assert!(!cluster.core("a").is_whole() && cluster.core("b").is_whole());
     assert!(cluster.core("a").has_asked(), "the node must stop waiting and work with the data that it has");
@@ -201,19 +201,19 @@ fn a_node_that_refuses_the_other_for_its_clock_is_not_whole_until_a_clock_is_set
 }
 
 #[derive(Debug, Clone)]
-enum Act {
+enum Step {
     Write { node: usize, key: u8 },
     Jump { node: usize, ahead_minutes: i64 },
-    ComeBack,
+    ResetClocks,
     Wait(u64),
 }
 
-fn act() -> impl Strategy<Value = Act> {
+fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
-        6 => (0..NAMES.len(), 0..4_u8).prop_map(|(node, key)| Act::Write { node, key }),
-        2 => (0..NAMES.len(), -900..900_i64).prop_map(|(node, ahead_minutes)| Act::Jump { node, ahead_minutes }),
-        1 => Just(Act::ComeBack),
-        3 => (0..8_000_u64).prop_map(Act::Wait),
+        6 => (0..NAMES.len(), 0..4_u8).prop_map(|(node, key)| Step::Write { node, key }),
+        2 => (0..NAMES.len(), -900..900_i64).prop_map(|(node, ahead_minutes)| Step::Jump { node, ahead_minutes }),
+        1 => Just(Step::ResetClocks),
+        3 => (0..8_000_u64).prop_map(Step::Wait),
     ]
 }
 
@@ -222,34 +222,34 @@ proptest! {
 
     /// While most clocks are correct, the last writer by true time wins, whichever clocks are wrong.
     #[test]
-    fn the_last_writer_wins_whatever_the_clocks_of_a_few_do(
+    fn last_writer_wins_while_a_minority_of_clocks_is_wrong(
         nodes in 3..=NAMES.len(),
-        acts in prop::collection::vec(act(), 0..60),
+        steps in prop::collection::vec(step(), 0..60),
     ) {
         let (mut cluster, mut last) = (cluster(nodes), BTreeMap::new());
-        let mut off = BTreeMap::new();
-        for (number, act) in acts.iter().enumerate() {
-            match *act {
-                Act::Write { node, key: name } if node < nodes => {
+        let mut skewed = BTreeMap::new();
+        for (number, step) in steps.iter().enumerate() {
+            match *step {
+                Step::Write { node, key: name } if node < nodes => {
                     let (key, value) = (key("jobs", &name.to_string()), format!("{number}"));
                     set(&mut cluster, NAMES[node], &key, &value);
                     last.insert(key, value);
                     cluster.run_for(Duration::from_millis(50));
                 }
-                Act::Jump { node, ahead_minutes } if node < nodes => {
-                    let is_first = off.insert(node, ()).is_none();
-                    if is_first && off.len() * 2 + 1 > nodes {
-                        off.remove(&node);
+                Step::Jump { node, ahead_minutes } if node < nodes => {
+                    let is_first = skewed.insert(node, ()).is_none();
+                    if is_first && skewed.len() * 2 + 1 > nodes {
+                        skewed.remove(&node);
                         continue;
                     }
                     cluster.set_clock(NAMES[node], ahead_minutes * 60_000);
                 }
-                Act::ComeBack => {
-                    off.keys().for_each(|node| cluster.set_clock(NAMES[*node], 0));
-                    off.clear();
+                Step::ResetClocks => {
+                    skewed.keys().for_each(|node| cluster.set_clock(NAMES[*node], 0));
+                    skewed.clear();
                     cluster.run_for(Duration::from_secs(20));
                 }
-                Act::Wait(ms) => cluster.run_for(Duration::from_millis(ms)),
+                Step::Wait(ms) => cluster.run_for(Duration::from_millis(ms)),
                 _ => {}
             }
         }

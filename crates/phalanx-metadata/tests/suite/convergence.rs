@@ -13,7 +13,7 @@ use crate::common::{Cluster, Faults, config, id, key};
 const NAMES: [&str; 7] = ["a", "b", "c", "d", "e", "f", "g"];
 
 #[derive(Debug, Clone)]
-enum Act {
+enum Step {
     /// Writes a key, or removes it if `value` is `None`.
     Write {
         node: usize,
@@ -36,75 +36,75 @@ enum Act {
     Remove(usize),
 }
 
-fn act() -> impl Strategy<Value = Act> {
+fn step() -> impl Strategy<Value = Step> {
     let node = 0..NAMES.len();
     prop_oneof![
         10 => (node.clone(), 0..3_usize, 0..5_u8, 0..6_u64, prop::option::weighted(0.7, any::<u8>()))
-            .prop_map(|(node, table, key, order, value)| Act::Write { node, table, key, order, value }),
-        5 => (1..2_500_u64).prop_map(Act::Wait),
-        1 => (10_000..100_000_u64).prop_map(Act::Wait),
-        1 => (600_000..1_200_000_u64).prop_map(Act::Wait),
-        1 => any::<u8>().prop_map(Act::Split),
-        1 => Just(Act::Heal),
+            .prop_map(|(node, table, key, order, value)| Step::Write { node, table, key, order, value }),
+        5 => (1..2_500_u64).prop_map(Step::Wait),
+        1 => (10_000..100_000_u64).prop_map(Step::Wait),
+        1 => (600_000..1_200_000_u64).prop_map(Step::Wait),
+        1 => any::<u8>().prop_map(Step::Split),
+        1 => Just(Step::Heal),
         1 => (0..50_u64, 0..50_u64, 1..400_u64).prop_map(|(loss_percent, repeat_percent, latency_ms_max)| {
-            Act::Faults { loss_percent, repeat_percent, latency_ms_max }
+            Step::Faults { loss_percent, repeat_percent, latency_ms_max }
         }),
-        1 => node.clone().prop_map(Act::Restart),
-        1 => node.prop_map(Act::Remove),
+        1 => node.clone().prop_map(Step::Restart),
+        1 => node.prop_map(Step::Remove),
     ]
 }
 
 /// The model's winning write of a key: its rank, and its value or `None` for a tombstone.
-type Said = ((Order, Stamp), Option<Bytes>);
+type ModelWrite = ((Order, Stamp), Option<Bytes>);
 
 struct World {
     cluster: Cluster,
     generation: u64,
     /// Whether the cluster converges before any node stops or is partitioned for an hour, so that no write
     /// can be lost.
-    gentle: bool,
-    model: BTreeMap<Key, Said>,
+    is_lossless: bool,
+    model: BTreeMap<Key, ModelWrite>,
     /// Whether any node was stopped, which drops its records in the tables that are not last-writer-wins.
     lost: bool,
     split_ms: u64,
 }
 
 impl World {
-    fn new(nodes: usize, seed: u64, gentle: bool) -> Self {
+    fn new(nodes: usize, seed: u64, is_lossless: bool) -> Self {
         let mut cluster = Cluster::new(config(), seed);
         cluster.start_all(&NAMES[..nodes]);
-        Self { cluster, generation: 1, gentle, model: BTreeMap::new(), lost: false, split_ms: 0 }
+        Self { cluster, generation: 1, is_lossless, model: BTreeMap::new(), lost: false, split_ms: 0 }
     }
 
     fn runs(&self, node: usize) -> bool {
         self.cluster.nodes.contains_key(&id(NAMES[node]))
     }
 
-    fn act(&mut self, act: &Act) {
-        match *act {
-            Act::Write { node, table, key, order, value } if self.runs(node) => {
+    fn run_step(&mut self, run_step: &Step) {
+        match *run_step {
+            Step::Write { node, table, key, order, value } if self.runs(node) => {
                 self.write(node, table, key, order, value);
             }
-            Act::Wait(ms) if self.gentle && self.split_ms + ms > 3_000_000 => self.settle(),
-            Act::Wait(ms) => {
+            Step::Wait(ms) if self.is_lossless && self.split_ms + ms > 3_000_000 => self.settle(),
+            Step::Wait(ms) => {
                 self.split_ms += ms;
                 self.cluster.run_for(Duration::from_millis(ms));
             }
-            Act::Split(mask) => {
+            Step::Split(mask) => {
                 self.cluster.split(|node| mask >> (node.as_str().as_bytes()[0] - b'a') & 1);
             }
-            Act::Heal => self.cluster.split(|_| 0),
-            Act::Faults { loss_percent, repeat_percent, latency_ms_max } => {
+            Step::Heal => self.cluster.split(|_| 0),
+            Step::Faults { loss_percent, repeat_percent, latency_ms_max } => {
                 self.cluster.faults = Faults { loss_percent, repeat_percent, latency_ms_max };
             }
-            Act::Restart(node) if self.runs(node) => {
+            Step::Restart(node) if self.runs(node) => {
                 self.lose();
                 self.generation += 1;
                 self.cluster.kill(NAMES[node]);
                 self.cluster.start(NAMES[node], self.generation, 0);
-                self.cluster.tell();
+                self.cluster.notify();
             }
-            Act::Remove(node) if self.runs(node) && self.cluster.nodes.len() > 2 => {
+            Step::Remove(node) if self.runs(node) && self.cluster.nodes.len() > 2 => {
                 self.lose();
                 self.cluster.roster.remove(&id(NAMES[node]));
                 self.cluster.kill(NAMES[node]);
@@ -115,7 +115,7 @@ impl World {
 
     fn lose(&mut self) {
         self.lost = true;
-        if self.gentle {
+        if self.is_lossless {
             self.settle();
         }
     }
@@ -136,10 +136,10 @@ impl World {
             (_, None) => core.remove(now, unix_ms, &key),
         });
         match written {
-            Ok(Some(stamp)) => {
-                let said = ((order, stamp), value);
-                let before = self.model.entry(key).or_insert_with(|| said.clone());
-                *before = before.clone().max(said);
+            Ok(Some(timestamp)) => {
+                let write = ((order, timestamp), value);
+                let before = self.model.entry(key).or_insert_with(|| write.clone());
+                *before = before.clone().max(write);
             }
             Ok(None) => {}
             Err(error) => assert!(matches!(error, WriteError::Outranked { .. }), "{error}"),
@@ -159,14 +159,14 @@ impl World {
 
     fn check_model(&self) {
         let name = self.cluster.nodes.keys().next().unwrap();
-        let told = |table: &str| !self.lost || table == "jobs";
+        let is_checked = |table: &str| !self.lost || table == "jobs";
         let expected =
-            self.model.iter().filter(|(key, (_, value))| value.is_some() && told(key.table().as_str()));
+            self.model.iter().filter(|(key, (_, value))| value.is_some() && is_checked(key.table().as_str()));
         let expected: Vec<_> =
             expected.map(|(key, (by, value))| (key, &by.1, value.as_ref().unwrap())).collect();
         let seen = self.cluster.seen_by(name.as_str());
-        let seen: Vec<_> = seen.iter().filter(|seen| told(seen.key.table().as_str())).collect();
-        let seen: Vec<_> = seen.iter().map(|seen| (&seen.key, &seen.stamp, &seen.value)).collect();
+        let seen: Vec<_> = seen.iter().filter(|seen| is_checked(seen.key.table().as_str())).collect();
+        let seen: Vec<_> = seen.iter().map(|seen| (&seen.key, &seen.timestamp, &seen.value)).collect();
         assert_eq!(seen, expected, "{}", self.cluster.describe());
     }
 }
@@ -175,28 +175,28 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 32, max_shrink_time: 20_000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn once_the_faults_stop_all_that_run_agree(
+    fn running_nodes_converge_once_the_faults_stop(
         nodes in 2..=NAMES.len(),
         seed: u64,
-        acts in prop::collection::vec(act(), 0..60),
+        steps in prop::collection::vec(step(), 0..60),
     ) {
         let mut world = World::new(nodes, seed, false);
-        for act in &acts {
-            world.act(act);
+        for step in &steps {
+            world.run_step(step);
             world.cluster.check_caps();
         }
         world.settle();
     }
 
     #[test]
-    fn nothing_that_others_knew_is_lost_and_nothing_removed_comes_back(
+    fn replicated_writes_are_not_lost_and_removed_keys_do_not_return(
         nodes in 2..=NAMES.len(),
         seed: u64,
-        acts in prop::collection::vec(act(), 0..60),
+        steps in prop::collection::vec(step(), 0..60),
     ) {
         let mut world = World::new(nodes, seed, true);
-        for act in &acts {
-            world.act(act);
+        for step in &steps {
+            world.run_step(step);
         }
         world.settle();
         world.check_model();
@@ -207,14 +207,14 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 4, max_shrink_time: 20_000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_is_dead_is_forgotten_in_the_end_and_what_lives_is_not(
+    fn tombstones_are_eventually_discarded_and_values_are_kept(
         nodes in 2..=NAMES.len(),
         seed: u64,
-        acts in prop::collection::vec(act(), 0..60),
+        steps in prop::collection::vec(step(), 0..60),
     ) {
         let mut world = World::new(nodes, seed, true);
-        for act in &acts {
-            world.act(act);
+        for step in &steps {
+            world.run_step(step);
         }
         world.settle();
         world.cluster.run_for(Duration::from_secs(2 * 3_600));

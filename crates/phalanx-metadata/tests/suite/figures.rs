@@ -27,7 +27,7 @@ fn figures() {
     println!("idle, 4 nodes: {quiet} B/s per node");
     cluster.start("newcomer", 1, 0);
     let before = (cluster.bytes_sent, cluster.messages_sent);
-    cluster.tell();
+    cluster.notify();
     let took = cluster.run_until(Duration::from_secs(60), Cluster::agrees).unwrap();
     let (bytes, messages) = (cluster.bytes_sent - before.0, cluster.messages_sent - before.1);
     println!(
@@ -48,7 +48,7 @@ fn digest_of_a_large_cluster() {
             (0..500).for_each(|_| drop(core.set(now, unix_ms, &key("own", name), Bytes::new()).unwrap()));
         });
     }
-    cluster.tell();
+    cluster.notify();
     cluster.run_until(Duration::from_secs(30), Cluster::agrees).unwrap();
     let before = (cluster.bytes_sent, cluster.messages_sent);
     cluster.run_for(Duration::from_secs(10));

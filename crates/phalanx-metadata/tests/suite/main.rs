@@ -6,4 +6,4 @@ mod clocks;
 mod common;
 mod convergence;
 mod figures;
-mod remembering;
+mod restore;

@@ -7,58 +7,58 @@ use std::collections::{BTreeSet, VecDeque};
 pub(super) struct Arrivals {
     /// The most recent QoS 1 packet IDs, as many as the server may have in flight. The server reuses an ID
     /// only after all others.
-    heard: VecDeque<u16>,
-    heard_max: usize,
+    recent: VecDeque<u16>,
+    recent_max: usize,
     /// The number of IDs in `recent` that arrived on earlier connections.
     earlier: usize,
     /// The QoS 2 packet IDs for which no PUBREL has arrived yet.
-    begun: BTreeSet<u16>,
+    unreleased: BTreeSet<u16>,
 }
 
 impl Arrivals {
     pub(super) fn new(window: u16) -> Self {
-        Self { heard: VecDeque::new(), heard_max: window.into(), earlier: 0, begun: BTreeSet::new() }
+        Self { recent: VecDeque::new(), recent_max: window.into(), earlier: 0, unreleased: BTreeSet::new() }
     }
 
     /// Records the start of a new connection, on which the server first resends its unacknowledged messages.
     pub(super) fn begin(&mut self) {
-        self.earlier = self.heard.len();
+        self.earlier = self.recent.len();
     }
 
     /// Forgets all packet IDs, because the server has started a new session.
-    pub(super) fn forget(&mut self) {
-        self.heard.clear();
-        self.begun.clear();
+    pub(super) fn reset(&mut self) {
+        self.recent.clear();
+        self.unreleased.clear();
         self.earlier = 0;
     }
 
     /// Records a QoS 1 message. Returns `false` if it is a duplicate.
-    pub(super) fn is_first(&mut self, id: u16, is_sent_again: bool) -> bool {
-        if is_sent_again && self.heard.contains(&id) {
+    pub(super) fn is_first(&mut self, id: u16, dup: bool) -> bool {
+        if dup && self.recent.contains(&id) {
             return false;
         }
-        if !is_sent_again {
+        if !dup {
             // The resends are over. Drop the old IDs, because a server that rebuilt the session may reuse
             // them.
-            self.heard.drain(..self.earlier);
+            self.recent.drain(..self.earlier);
             self.earlier = 0;
         }
-        if self.heard.len() >= self.heard_max {
-            self.heard.pop_front();
+        if self.recent.len() >= self.recent_max {
+            self.recent.pop_front();
             self.earlier = self.earlier.saturating_sub(1);
         }
-        self.heard.push_back(id);
+        self.recent.push_back(id);
         true
     }
 
     /// Records a QoS 2 message. Returns `false` if it is a duplicate.
-    pub(super) fn begins(&mut self, id: u16, is_sent_again: bool) -> bool {
-        self.begun.insert(id) || !is_sent_again
+    pub(super) fn accept_qos_2(&mut self, id: u16, dup: bool) -> bool {
+        self.unreleased.insert(id) || !dup
     }
 
     /// Releases a QoS 2 packet ID on PUBREL.
-    pub(super) fn ends(&mut self, id: u16) {
-        self.begun.remove(&id);
+    pub(super) fn release(&mut self, id: u16) {
+        self.unreleased.remove(&id);
     }
 }
 
@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_the_server_sends_again_is_a_repeat() {
+    fn only_resent_messages_are_duplicates() {
         let mut arrivals = Arrivals::new(4);
         assert!((1..=9).all(|id| arrivals.is_first(id, false)));
         arrivals.begin();
@@ -76,8 +76,12 @@ mod tests {
         arrivals.begin();
         // A new server restarts its packet IDs, and its first messages are lost in transit.
         assert!(arrivals.is_first(9, true), "the ID now belongs to a different message");
-        assert!(arrivals.begins(1, false) && !arrivals.begins(1, true) && arrivals.begins(1, false));
-        arrivals.ends(1);
-        assert!(arrivals.begins(1, true));
+        assert!(
+            arrivals.accept_qos_2(1, false)
+                && !arrivals.accept_qos_2(1, true)
+                && arrivals.accept_qos_2(1, false)
+        );
+        arrivals.release(1);
+        assert!(arrivals.accept_qos_2(1, true));
     }
 }

@@ -17,8 +17,8 @@ use phalanx_topics::{Filter, Message, Qos, TopicName};
 use self::arrivals::Arrivals;
 use self::publishes::Publishes;
 use crate::codec::{
-    Ack, AckKind, FromServer, Hello, LetIn, Publish, Reason, Version, ack, connect, goodbye, ping,
-    read_from_server, subscribe,
+    Ack, AckKind, ConnAckFields, ConnectFields, Publish, Reason, ServerPacket, Version, ack, connect,
+    encode_disconnect, ping, read_from_server, subscribe,
 };
 use crate::missed;
 
@@ -26,7 +26,7 @@ use crate::missed;
 const SUBSCRIBE_ID: u16 = u16::MAX;
 
 /// The number of bytes up to which small packets are batched into one chunk.
-const PIECE_BYTES_MAX: usize = 64 << 10;
+const CHUNK_BYTES_MAX: usize = 64 << 10;
 
 /// The client ID, subscription and session settings of a [`ClientEnd`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -104,16 +104,16 @@ pub struct ClientEnd {
 /// The state of the current connection.
 #[derive(Debug)]
 struct Link {
-    is_let_in: bool,
+    is_accepted: bool,
     unread: BytesMut,
     last_topic: Option<TopicName>,
     /// Complete chunks to send before the contents of `out`.
-    pieces: VecDeque<Bytes>,
+    chunks: VecDeque<Bytes>,
     out: BytesMut,
     /// The server's Receive Maximum. `packet_bytes_max` is its Maximum Packet Size.
     window: usize,
     packet_bytes_max: usize,
-    said_at: Instant,
+    last_sent_at: Instant,
 }
 
 impl ClientEnd {
@@ -143,16 +143,16 @@ impl ClientEnd {
         let mut out = BytesMut::new();
         let ClientEndSettings { id, session_expiry, keep_alive, receive_maximum, .. } = &self.settings;
         let (session_expiry, keep_alive, receive_maximum) = (*session_expiry, *keep_alive, *receive_maximum);
-        connect(&mut out, &Hello { id, clean_start, keep_alive, session_expiry, receive_maximum });
+        connect(&mut out, &ConnectFields { id, clean_start, keep_alive, session_expiry, receive_maximum });
         self.link = Some(Link {
-            is_let_in: false,
+            is_accepted: false,
             unread: BytesMut::new(),
             last_topic: None,
-            pieces: VecDeque::new(),
+            chunks: VecDeque::new(),
             out,
             window: 0,
             packet_bytes_max: 0,
-            said_at: now,
+            last_sent_at: now,
         });
     }
 
@@ -173,15 +173,15 @@ impl ClientEnd {
     /// subscribes again to get the retained messages.
     pub fn doubt(&mut self) {
         self.is_subscribed = false;
-        self.publishes.doubt(&mut self.events);
+        self.publishes.abandon_qos_2(&mut self.events);
     }
 
     /// Queues a DISCONNECT. The server discards the session unless `session_stays` is set.
     pub fn leave(&mut self, session_stays: bool) {
         if let Some(link) = &mut self.link {
-            goodbye(&mut link.out, session_stays);
+            encode_disconnect(&mut link.out, session_stays);
             // No message may follow the DISCONNECT.
-            link.is_let_in = false;
+            link.is_accepted = false;
         }
     }
 
@@ -200,7 +200,7 @@ impl ClientEnd {
     /// new session.
     #[must_use]
     pub fn is_at_rest(&self) -> bool {
-        self.publishes.is_at_rest()
+        self.publishes.is_idle()
     }
 
     /// Processes bytes received from the server.
@@ -216,12 +216,12 @@ impl ClientEnd {
                 read_from_server(&mut link.unread, &mut link.last_topic).map_err(ServerFault)?
         {
             match packet {
-                FromServer::ConnAck(let_in) => self.handle_let_in(let_in),
-                FromServer::Publish(publish) => self.handle_publish(now, publish)?,
-                FromServer::Ack(kind, answer) => self.handle_ack(kind, answer),
-                FromServer::SubAck(id, reasons) => self.handle_granted(id, &reasons),
-                FromServer::Pong => {}
-                FromServer::Disconnect(reason) => self.end(reason),
+                ServerPacket::ConnAck(connack) => self.handle_connack(connack),
+                ServerPacket::Publish(publish) => self.handle_publish(now, publish)?,
+                ServerPacket::Ack(kind, response) => self.handle_ack(kind, response),
+                ServerPacket::SubAck(id, reasons) => self.handle_suback(id, &reasons),
+                ServerPacket::PingResp => {}
+                ServerPacket::Disconnect(reason) => self.end(reason),
             }
         }
         Ok(())
@@ -232,18 +232,18 @@ impl ClientEnd {
         self.events.push_back(ClientEvent::Ended(reason));
     }
 
-    fn handle_let_in(&mut self, let_in: LetIn) {
-        let LetIn { session_present, reason, receive_maximum, packet_bytes_max } = let_in;
+    fn handle_connack(&mut self, connack: ConnAckFields) {
+        let ConnAckFields { session_present, reason, receive_maximum, packet_bytes_max } = connack;
         if reason.is_failure() {
             return self.end(reason);
         }
         let Some(link) = &mut self.link else { return };
-        link.is_let_in = true;
+        link.is_accepted = true;
         (link.window, link.packet_bytes_max) = (receive_maximum.into(), packet_bytes_max);
         self.events.push_back(ClientEvent::LetIn { session_present });
         self.publishes.resume(session_present, &mut self.events);
         if !session_present {
-            self.arrivals.forget();
+            self.arrivals.reset();
             self.is_subscribed = false;
         }
         if let Some(filter) = self.settings.filter.as_ref().filter(|_| !self.is_subscribed) {
@@ -251,15 +251,15 @@ impl ClientEnd {
         }
     }
 
-    fn handle_granted(&mut self, id: u16, reasons: &[Reason]) {
+    fn handle_suback(&mut self, id: u16, reasons: &[Reason]) {
         if id != SUBSCRIBE_ID {
             return;
         }
-        let refused = reasons.first().copied().unwrap_or(Reason::UNSPECIFIED);
-        self.is_subscribed = !refused.is_failure();
+        let reason = reasons.first().copied().unwrap_or(Reason::UNSPECIFIED);
+        self.is_subscribed = !reason.is_failure();
         self.events.push_back(match self.is_subscribed {
             true => ClientEvent::Subscribed,
-            false => ClientEvent::NotSubscribed(refused),
+            false => ClientEvent::NotSubscribed(reason),
         });
     }
 
@@ -274,7 +274,7 @@ impl ClientEnd {
         let (is_new, kind) = match publish.qos {
             Qos::AtMostOnce => (true, None),
             Qos::AtLeastOnce => (self.arrivals.is_first(publish.id, publish.dup), Some(AckKind::PubAck)),
-            Qos::ExactlyOnce => (self.arrivals.begins(publish.id, publish.dup), Some(AckKind::PubRec)),
+            Qos::ExactlyOnce => (self.arrivals.accept_qos_2(publish.id, publish.dup), Some(AckKind::PubRec)),
         };
         if let Some(kind) = kind {
             ack(&mut link.out, Version::V5, kind, publish.id, Reason::SUCCESS);
@@ -288,18 +288,18 @@ impl ClientEnd {
         Ok(())
     }
 
-    fn handle_ack(&mut self, kind: AckKind, answer: Ack) {
+    fn handle_ack(&mut self, kind: AckKind, response: Ack) {
         let Some(link) = &mut self.link else { return };
         match kind {
             AckKind::PubRec => {
-                if self.publishes.received(answer, &mut self.events) {
-                    ack(&mut link.out, Version::V5, AckKind::PubRel, answer.id, Reason::SUCCESS);
+                if self.publishes.handle_pubrec(response, &mut self.events) {
+                    ack(&mut link.out, Version::V5, AckKind::PubRel, response.id, Reason::SUCCESS);
                 }
             }
-            AckKind::PubComp => self.publishes.completed(answer.id),
+            AckKind::PubComp => self.publishes.handle_pubcomp(response.id),
             AckKind::PubRel => {
-                self.arrivals.ends(answer.id);
-                ack(&mut link.out, Version::V5, AckKind::PubComp, answer.id, Reason::SUCCESS);
+                self.arrivals.release(response.id);
+                ack(&mut link.out, Version::V5, AckKind::PubComp, response.id, Reason::SUCCESS);
             }
             // This client never publishes with QoS 1.
             AckKind::PubAck => {}
@@ -309,17 +309,17 @@ impl ClientEnd {
     /// Returns the next bytes to write to the connection.
     pub fn poll_transmit(&mut self, now: Instant) -> Option<Bytes> {
         let link = self.link.as_mut()?;
-        if link.is_let_in && link.pieces.is_empty() {
+        if link.is_accepted && link.chunks.is_empty() {
             self.publishes.fill(now, link, &mut self.events);
         }
-        let piece = link.pieces.pop_front().or_else(|| {
+        let chunk = link.chunks.pop_front().or_else(|| {
             let has_any = !link.out.is_empty();
             has_any.then(|| link.out.split().freeze())
         });
-        if piece.is_some() {
-            link.said_at = now;
+        if chunk.is_some() {
+            link.last_sent_at = now;
         }
-        piece
+        chunk
     }
 
     /// Returns the next event for the application.
@@ -331,8 +331,8 @@ impl ClientEnd {
     /// the result.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
-        let pause = Duration::from_secs(self.settings.keep_alive.into()) / 2;
-        self.link.as_ref().map(|link| link.said_at + pause)
+        let ping_interval = Duration::from_secs(self.settings.keep_alive.into()) / 2;
+        self.link.as_ref().map(|link| link.last_sent_at + ping_interval)
     }
 
     /// Queues a PINGREQ if nothing has been sent for half of the Keep Alive interval.
@@ -341,7 +341,7 @@ impl ClientEnd {
             && let Some(link) = &mut self.link
         {
             ping(&mut link.out);
-            link.said_at = now;
+            link.last_sent_at = now;
         }
     }
 }

@@ -19,7 +19,7 @@ struct Host {
     decoder: Decoder,
     unread: BytesMut,
     connection: ConnectionId,
-    heard: Vec<Message>,
+    received: Vec<Message>,
 }
 
 /// A client, two control nodes, and the bytes in transit to and from the current node.
@@ -42,19 +42,19 @@ impl Host {
         let boot = Boot { node: "host".parse().unwrap(), generation: Generation::from_u64(1) };
         let mut exchange = Exchange::new(now, boot.clone(), [7; 16], 1);
         exchange.handle_peers(now, std::slice::from_ref(&boot), std::slice::from_ref(&boot.node));
-        let how = Subscription { qos: Qos::ExactlyOnce, ..Subscription::default() };
-        exchange.subscribe(now, LISTENER, &Filter::new("workers/#").unwrap(), how);
+        let options = Subscription { qos: Qos::ExactlyOnce, ..Subscription::default() };
+        exchange.subscribe(now, LISTENER, &Filter::new("workers/#").unwrap(), options);
         Self {
             exchange,
             clients: Clients::new(ClientSettings::default(), 1),
             decoder: Decoder::new(),
             unread: BytesMut::new(),
             connection: ConnectionId(0),
-            heard: Vec::new(),
+            received: Vec::new(),
         }
     }
 
-    fn take(&mut self, now: Now, bytes: &[u8]) {
+    fn receive(&mut self, now: Now, bytes: &[u8]) {
         self.unread.extend_from_slice(bytes);
         while let Some(packet) = self.decoder.decode(&mut self.unread).unwrap() {
             if let Packet::Connect(connect) = packet {
@@ -122,14 +122,14 @@ impl World {
             }
         }
         if let Some(bytes) = self.to_host.pop_front() {
-            host.take(now, &bytes);
+            host.receive(now, &bytes);
             let delivered = std::iter::from_fn(|| host.clients.poll_delivery());
-            host.heard.extend(delivered.map(|got| (*got.message).clone()));
+            host.received.extend(delivered.map(|got| (*got.message).clone()));
             return true;
         }
         let Some(bytes) = self.to_end.pop_front() else { return false };
         // Split the bytes as a slow link would.
-        bytes.chunks(7).for_each(|part| self.end.handle(now.at, part).unwrap());
+        bytes.chunks(7).for_each(|fragment| self.end.handle(now.at, fragment).unwrap());
         true
     }
 
@@ -138,8 +138,8 @@ impl World {
         std::iter::from_fn(|| self.end.poll_event()).collect()
     }
 
-    fn heard(&self) -> Vec<String> {
-        let all = self.hosts.iter().flat_map(|host| &host.heard);
+    fn received(&self) -> Vec<String> {
+        let all = self.hosts.iter().flat_map(|host| &host.received);
         all.map(|message| String::from_utf8(message.payload.to_vec()).unwrap()).collect()
     }
 }
@@ -157,7 +157,7 @@ fn texts(events: Vec<ClientEvent>) -> Vec<String> {
 }
 
 #[test]
-fn messages_go_both_ways_and_each_is_confirmed() {
+fn messages_flow_both_ways_and_are_acknowledged() {
     let mut world = World::new(Some("workers/w/#"));
     world.connect(0);
     let events = world.run();
@@ -172,12 +172,12 @@ fn messages_go_both_ways_and_each_is_confirmed() {
         assert!(events.contains(&ClientEvent::Published(number, Ok(()))), "{number}");
     }
     assert_eq!(texts(events), ["0", "1", "2", &large], "the client receives its own messages");
-    assert_eq!(world.heard().len(), 4);
+    assert_eq!(world.received().len(), 4);
     assert!(world.end.is_at_rest());
 }
 
 #[test]
-fn what_no_rule_allows_is_refused() {
+fn unauthorized_and_oversized_operations_are_rejected() {
     let mut world = World::new(Some("plant/#"));
     world.connect(0);
     assert_eq!(world.run()[1], ClientEvent::NotSubscribed(Reason::NOT_AUTHORIZED));
@@ -190,7 +190,7 @@ fn what_no_rule_allows_is_refused() {
 
 /// Drops the connection after each possible number of steps, with both QoS 1 and QoS 2 messages.
 #[test]
-fn a_link_that_is_lost_at_any_moment_loses_and_repeats_nothing() {
+fn connection_loss_at_any_point_loses_and_duplicates_nothing() {
     for steps in 0..60 {
         let mut world = World::new(Some("workers/w/#"));
         world.connect(0);
@@ -209,13 +209,13 @@ fn a_link_that_is_lost_at_any_moment_loses_and_repeats_nothing() {
         world.host().publish(now, message("workers/w/a", "meanwhile", Qos::AtLeastOnce));
         world.connect(0);
         events.extend(world.run());
-        let mut heard = world.heard();
+        let mut received = world.received();
         let numbers: Vec<String> = (0..20).map(|number| number.to_string()).collect();
-        assert_eq!(heard, numbers, "after {steps} steps");
-        heard = texts(events.clone());
-        assert_eq!(heard.iter().filter(|text| *text == "meanwhile").count(), 1);
-        heard.retain(|text| text != "meanwhile");
-        assert_eq!(heard, numbers, "after {steps} steps");
+        assert_eq!(received, numbers, "after {steps} steps");
+        received = texts(events.clone());
+        assert_eq!(received.iter().filter(|text| *text == "meanwhile").count(), 1);
+        received.retain(|text| text != "meanwhile");
+        assert_eq!(received, numbers, "after {steps} steps");
         for number in 0..20 {
             let published =
                 |event: &&ClientEvent| matches!(event, ClientEvent::Published(of, Ok(())) if *of == number);
@@ -225,14 +225,14 @@ fn a_link_that_is_lost_at_any_moment_loses_and_repeats_nothing() {
 }
 
 #[test]
-fn without_its_session_a_client_subscribes_anew_and_repeats_only_what_it_may() {
+fn client_without_a_session_resubscribes_and_resends_only_qos_1() {
     let mut world = World::new(Some("workers/w/#"));
     world.connect(0);
     world.run();
     world.end.publish(1, message("workers/w/a", "may come twice", Qos::AtLeastOnce));
     world.end.publish(2, message("workers/w/a", "once at most", Qos::ExactlyOnce));
     // The first node receives both messages, but its acknowledgements are lost.
-    while world.heard().len() < 2 {
+    while world.received().len() < 2 {
         world.step();
     }
     world.lose();
@@ -243,17 +243,17 @@ fn without_its_session_a_client_subscribes_anew_and_repeats_only_what_it_may() {
     assert_eq!(events[0], ClientEvent::LetIn { session_present: false });
     assert!(events.contains(&ClientEvent::Unconfirmed(2)) && events.contains(&ClientEvent::Subscribed));
     assert_eq!(texts(events), ["may come twice", "later"]);
-    assert_eq!(world.heard(), ["may come twice", "once at most", "may come twice", "later"]);
+    assert_eq!(world.received(), ["may come twice", "once at most", "may come twice", "later"]);
 }
 
 #[test]
-fn where_the_session_may_be_a_new_one_nothing_is_repeated_that_must_come_once() {
+fn qos_2_is_not_resent_if_the_session_may_be_new() {
     let mut world = World::new(None);
     world.connect(0);
     world.run();
     world.end.publish(1, message("workers/w/a", "once", Qos::ExactlyOnce));
     world.end.publish(2, message("workers/w/a", "twice", Qos::AtLeastOnce));
-    while world.heard().len() < 2 {
+    while world.received().len() < 2 {
         world.step();
     }
     world.lose();
@@ -263,12 +263,12 @@ fn where_the_session_may_be_a_new_one_nothing_is_repeated_that_must_come_once() 
     assert!(
         events.contains(&ClientEvent::Unconfirmed(1)) && events.contains(&ClientEvent::Published(2, Ok(())))
     );
-    assert_eq!(world.heard(), ["once", "twice"], "the session still existed, so nothing is duplicated");
+    assert_eq!(world.received(), ["once", "twice"], "the session still existed, so nothing is duplicated");
     assert!(world.end.is_at_rest());
 }
 
 #[test]
-fn a_client_that_was_away_for_too_long_hears_how_much_it_has_lost() {
+fn client_learns_how_many_messages_overflowed_while_offline() {
     let mut world = World::new(Some("workers/w/#"));
     world.connect(0);
     world.run();
@@ -285,23 +285,23 @@ fn a_client_that_was_away_for_too_long_hears_how_much_it_has_lost() {
 }
 
 #[test]
-fn a_publisher_that_gives_up_hears_whether_its_message_may_have_gone() {
+fn giving_up_reports_whether_the_message_was_sent() {
     let mut world = World::new(None);
     world.end.publish(1, message("workers/w/a", "1", Qos::AtLeastOnce));
     world.end.publish(2, message("workers/w/a", "2", Qos::AtLeastOnce));
     assert_eq!(world.end.give_up(1), GivenUp::Unsent);
     world.connect(0);
-    while world.heard().is_empty() {
+    while world.received().is_empty() {
         world.step();
     }
     assert_eq!(world.end.give_up(2), GivenUp::Unconfirmed);
     world.run();
     assert_eq!(world.end.give_up(2), GivenUp::Done);
-    assert_eq!(world.heard(), ["2"]);
+    assert_eq!(world.received(), ["2"]);
 }
 
 #[test]
-fn a_client_that_rests_says_that_it_is_there() {
+fn idle_client_sends_keep_alive_pings() {
     let mut world = World::new(None);
     world.connect(0);
     world.run();
@@ -319,7 +319,7 @@ fn a_client_that_rests_says_that_it_is_there() {
 }
 
 #[test]
-fn nonsense_ends_a_connection() {
+fn malformed_packet_is_an_error() {
     for bytes in [&[0x10, 0][..], &[0x30, 0xFF, 0xFF, 0xFF, 0x7F], &[0x20, 1, 0]] {
         let mut world = World::new(None);
         world.connect(0);

@@ -10,13 +10,13 @@ use phalanx_base::NodeId;
 use phalanx_topics::{Exchange, Filter, Receipt, SubscriberId, TopicName};
 
 use super::ConnectionId;
-use super::contest::Run;
-use super::latecomers::Heard;
+use super::id_conflict::TakeoverStreak;
+use super::late_retained::SeenRetained;
 use super::mailbox::Mailbox;
-use super::moving::{Gate, Leaving};
+use super::migration::{Gate, OutboundMigration};
 use super::replies::Replies;
 use super::retained::Cursor;
-use super::sharing::Sharing;
+use super::shared::ShareState;
 use super::window::Window;
 use crate::access::{Identity, Permit, Readable, Rules};
 use crate::codec::{AckKind, Reason, Version, Will, ack, suback};
@@ -30,7 +30,7 @@ pub(super) struct Access {
 
 /// A pending SUBACK, and the cursors for the retained messages to send after it.
 #[derive(Debug)]
-pub(super) struct Granted {
+pub(super) struct PendingSubAck {
     pub(super) id: u16,
     pub(super) reasons: Vec<Reason>,
     pub(super) retained: Vec<(Filter, Cursor)>,
@@ -57,37 +57,37 @@ pub(super) struct Connection {
     /// The payload of the PUBLISH whose header was sent last. It must be sent before anything else.
     pub(super) tail: Option<Bytes>,
     /// Whether a write is in progress.
-    pub(super) is_under_way: bool,
+    pub(super) is_writing: bool,
     /// Whether the CONNACK is held back until the backup node has mirrored the session.
     pub(super) is_held: bool,
     /// The idle time after which the connection is closed: 1.5 times the Keep Alive.
-    pub(super) patience: Option<Duration>,
+    pub(super) idle_timeout: Option<Duration>,
     pub(super) since_unix_ms: u64,
-    pub(super) heard_at: Instant,
+    pub(super) last_received_at: Instant,
     /// The maximum number of QoS 1 and 2 messages in flight to the client.
     pub(super) window: usize,
     pub(super) packet_bytes_max: usize,
     /// The Topic Aliases that the client has defined.
     pub(super) aliases: BTreeMap<u16, TopicName>,
     /// The Topic Aliases that the server has defined, at most `outbound_aliases_max`.
-    pub(super) told: BTreeMap<TopicName, u16>,
-    pub(super) told_max: u16,
+    pub(super) outbound_aliases: BTreeMap<TopicName, u16>,
+    pub(super) outbound_aliases_max: u16,
     /// The number of QoS 1 and 2 messages in flight from the client.
     pub(super) receiving: u16,
     /// The pending acknowledgements of the client's PUBLISH packets. `subacks` holds those of its SUBSCRIBE
     /// packets.
     pub(super) acks: Replies<(AckKind, u16, Reason)>,
-    pub(super) granted: Replies<Granted>,
+    pub(super) subacks: Replies<PendingSubAck>,
     /// The number of SUBSCRIBE packets that the backup node has mirrored. Later SUBACKs wait for it.
-    pub(super) guarded: u64,
+    pub(super) mirrored_subscribes: u64,
     /// The total number of filters in the pending SUBACKs.
-    pub(super) granting: usize,
+    pub(super) pending_filters: usize,
 }
 
 /// The session of a connected or offline client.
 #[derive(Debug)]
 pub(super) struct Client {
-    pub(super) who: SubscriberId,
+    pub(super) subscriber: SubscriberId,
     pub(super) id: Arc<str>,
     pub(super) identity: Identity,
     pub(super) permit: Permit,
@@ -102,22 +102,22 @@ pub(super) struct Client {
     pub(super) will: Option<Will>,
     pub(super) will_at: Option<Instant>,
     /// The end of the grace period that follows an expired timer.
-    pub(super) last_chance: Option<Instant>,
+    pub(super) grace_until: Option<Instant>,
     /// The time under which the client is registered in `Clients::timers`.
     pub(super) timer: Option<Instant>,
     /// Whether the client is in `Clients::ready`.
     pub(super) is_ready: bool,
     /// Whether the client is in `Clients::retained_waiters`.
-    pub(super) is_looking: bool,
+    pub(super) awaits_retained: bool,
     /// Set for a short time after a SUBSCRIBE, while retained messages from other nodes may still arrive.
-    pub(super) heard: Option<Box<Heard>>,
+    pub(super) seen_retained: Option<Box<SeenRetained>>,
     pub(super) subscriptions: usize,
     /// One filter for each new shape that this client has introduced, to enforce its quota.
     pub(super) shapes: Vec<Filter>,
     pub(super) mailbox: Mailbox,
     pub(super) window: Window,
     /// The share group state, once the client has a shared subscription.
-    pub(super) sharing: Option<Box<Sharing>>,
+    pub(super) sharing: Option<Box<ShareState>>,
     /// The cursors of the subscriptions that still have retained messages to send.
     pub(super) retained: BTreeMap<Filter, Cursor>,
     /// The unreleased QoS 2 messages from the client, by packet ID.
@@ -125,19 +125,19 @@ pub(super) struct Client {
     /// When the client last connected, in milliseconds since the Unix epoch.
     pub(super) since_unix_ms: u64,
     /// The recent consecutive takeovers of this client ID.
-    pub(super) run: Option<Run>,
+    pub(super) takeover_streak: Option<TakeoverStreak>,
     /// The backup node that mirrors the session in case this node fails.
-    pub(super) guard: Option<NodeId>,
+    pub(super) backup: Option<NodeId>,
     /// Set while the session is migrating to another node.
-    pub(super) leaving: Option<Box<Leaving>>,
+    pub(super) outbound: Option<Box<OutboundMigration>>,
     /// Set while the session is migrating to this node.
     pub(super) gate: Option<Box<Gate>>,
 }
 
 impl Client {
-    pub(super) fn new(who: SubscriberId, id: Arc<str>, identity: Identity, access: &Access) -> Self {
+    pub(super) fn new(subscriber: SubscriberId, id: Arc<str>, identity: Identity, access: &Access) -> Self {
         Self {
-            who,
+            subscriber,
             permit: access.rules.permit(&id, &identity),
             permit_version: access.version,
             id,
@@ -148,11 +148,11 @@ impl Client {
             ends_at: None,
             will: None,
             will_at: None,
-            last_chance: None,
+            grace_until: None,
             timer: None,
             is_ready: false,
-            is_looking: false,
-            heard: None,
+            awaits_retained: false,
+            seen_retained: None,
             subscriptions: 0,
             shapes: Vec::new(),
             mailbox: Mailbox::default(),
@@ -161,16 +161,16 @@ impl Client {
             retained: BTreeMap::new(),
             received: BTreeMap::new(),
             since_unix_ms: 0,
-            run: None,
-            guard: None,
-            leaving: None,
+            takeover_streak: None,
+            backup: None,
+            outbound: None,
             gate: None,
         }
     }
 
     /// Adds the client to `ready` if it has output to send and its connection can be written to.
     pub(super) fn wake(&mut self, ready: &mut VecDeque<SubscriberId>) {
-        let link = self.connection.as_ref().filter(|link| !link.is_under_way && !link.is_held);
+        let link = self.connection.as_ref().filter(|link| !link.is_writing && !link.is_held);
         let Some(link) = link else { return };
         let has_any = !link.out.is_empty()
             || link.tail.is_some()
@@ -180,14 +180,14 @@ impl Client {
             || self.has_shared();
         if has_any && !self.is_ready {
             self.is_ready = true;
-            ready.push_back(self.who);
+            ready.push_back(self.subscriber);
         }
     }
 
     /// Returns the client's next deadline: Keep Alive, migration timeout, will delay or session expiry.
     pub(super) fn due(&self) -> Option<Instant> {
-        match (&self.connection, &self.leaving) {
-            (Some(link), _) => link.patience.map(|patience| link.heard_at + patience),
+        match (&self.connection, &self.outbound) {
+            (Some(link), _) => link.idle_timeout.map(|timeout| link.last_received_at + timeout),
             (None, Some(leaving)) => Some(leaving.due()),
             (None, None) => self.will_at.into_iter().chain(self.ends_at).min(),
         }
@@ -195,7 +195,7 @@ impl Client {
 
     /// Recomputes the client's permissions if the rules have changed, and drops the queued messages that it
     /// may no longer read.
-    pub(super) fn follow(&mut self, access: &Access) {
+    pub(super) fn refresh_permissions(&mut self, access: &Access) {
         if self.permit_version == access.version {
             return;
         }
@@ -213,7 +213,7 @@ impl Client {
     pub(super) fn identify(&mut self, identity: Identity, access: &Access) {
         self.identity = identity;
         self.permit_version = access.version.wrapping_sub(1);
-        self.follow(access);
+        self.refresh_permissions(access);
         let permit = &self.permit;
         self.window.retain(|delivery| permit.may_read(&delivery.message.topic));
     }
@@ -225,29 +225,30 @@ impl Client {
     }
 
     /// Records how much of a new subscription's filter the client may read.
-    pub(super) fn covers(&mut self, readable: &Readable) {
+    pub(super) fn record_coverage(&mut self, readable: &Readable) {
         if *readable != Readable::Whole {
             self.is_covered = Some(false);
         }
     }
 
     /// Invalidates `is_covered` after an unsubscribe, which may have removed the only partly readable filter.
-    pub(super) fn forget_cover(&mut self) {
+    pub(super) fn invalidate_coverage(&mut self) {
         if self.is_covered == Some(false) {
             self.is_covered = None;
         }
     }
 
     /// Recomputes `is_covered` if it is unknown.
-    pub(super) fn check_cover(&mut self, exchange: &Exchange) {
+    pub(super) fn update_coverage(&mut self, exchange: &Exchange) {
         if self.is_covered.is_none() {
-            let is_whole = |filter: &Filter| self.reads(filter) == Readable::Whole;
-            self.is_covered = Some(exchange.subscriptions(self.who).all(|(filter, _)| is_whole(filter)));
+            let is_readable = |filter: &Filter| self.reads(filter) == Readable::Whole;
+            self.is_covered =
+                Some(exchange.subscriptions(self.subscriber).all(|(filter, _)| is_readable(filter)));
         }
     }
 
     /// Acknowledges a message from the client, behind any acknowledgements that are still pending.
-    pub(super) fn answer(&mut self, kind: AckKind, id: u16, reason: Reason) {
+    pub(super) fn acknowledge(&mut self, kind: AckKind, id: u16, reason: Reason) {
         let Some(connection) = &mut self.connection else { return };
         if connection.acks.is_empty() {
             connection.ack(kind, id, reason);
@@ -262,10 +263,10 @@ impl Client {
         while let Some((kind, id, reason)) = connection.acks.pop() {
             connection.ack(kind, id, reason);
         }
-        while let Some(granted) = connection.granted.pop() {
-            connection.granting = connection.granting.saturating_sub(granted.reasons.len());
-            suback(&mut connection.out, connection.version, granted.id, &granted.reasons);
-            self.retained.extend(granted.retained);
+        while let Some(pending) = connection.subacks.pop() {
+            connection.pending_filters = connection.pending_filters.saturating_sub(pending.reasons.len());
+            suback(&mut connection.out, connection.version, pending.id, &pending.reasons);
+            self.retained.extend(pending.retained);
         }
     }
 }

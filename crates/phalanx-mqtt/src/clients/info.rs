@@ -74,19 +74,19 @@ impl Clients {
     /// Returns up to `max` clients in client ID order, starting after the ID `after`.
     #[must_use]
     pub fn list(&self, after: Option<&str>, max: usize) -> Vec<ClientInfo> {
-        self.shelf.after(after).take(max).map(info).collect()
+        self.registry.after(after).take(max).map(info).collect()
     }
 
     /// Returns the client with this client ID, if this node has its session.
     #[must_use]
     pub fn find(&self, id: &str) -> Option<ClientInfo> {
-        self.shelf.get(self.shelf.find(id)?).map(info)
+        self.registry.get(self.registry.find(id)?).map(info)
     }
 
     /// Returns the statistics for all clients of this node.
     #[must_use]
     pub fn status(&self) -> ClientsStatus {
-        ClientsStatus { connected: self.shelf.connected(), clients: self.shelf.len(), ..self.counted }
+        ClientsStatus { connected: self.registry.connected(), clients: self.registry.len(), ..self.counters }
     }
 }
 

@@ -6,7 +6,7 @@ use std::mem::size_of;
 use phalanx_topics::Delivery;
 
 /// The largest allocation, in messages, that an empty queue keeps.
-const ROOM_KEPT_MAX: usize = 64;
+const IDLE_CAPACITY_MAX: usize = 64;
 
 /// The messages queued for a client, oldest first. The oldest are dropped when a limit is exceeded.
 #[derive(Debug, Default)]
@@ -15,9 +15,9 @@ pub(super) struct Mailbox {
     bytes: usize,
     dropped: u64,
     /// The number of messages ever removed from the front, whether sent or dropped.
-    gone: u64,
+    removed: u64,
     /// The number of dropped messages that have been reported to the client.
-    told: u64,
+    reported: u64,
 }
 
 fn bytes_of(delivery: &Delivery) -> usize {
@@ -53,8 +53,8 @@ impl Mailbox {
     pub(super) fn pop(&mut self) -> Option<Delivery> {
         let delivery = self.queue.pop_front()?;
         self.bytes -= bytes_of(&delivery);
-        self.gone += 1;
-        if self.queue.is_empty() && self.queue.capacity() > ROOM_KEPT_MAX {
+        self.removed += 1;
+        if self.queue.is_empty() && self.queue.capacity() > IDLE_CAPACITY_MAX {
             self.queue = VecDeque::new();
         }
         Some(delivery)
@@ -68,13 +68,13 @@ impl Mailbox {
     /// Returns the queued messages from position `count` on, and the position of the first one returned.
     /// Positions count from the creation of the queue.
     pub(super) fn after(&self, count: u64) -> (u64, impl Iterator<Item = &Delivery>) {
-        let first = count.max(self.gone);
-        (first, self.queue.iter().skip((first - self.gone) as usize))
+        let first = count.max(self.removed);
+        (first, self.queue.iter().skip((first - self.removed) as usize))
     }
 
     /// Returns the position after the last queued message.
     pub(super) fn end(&self) -> u64 {
-        self.gone + self.queue.len() as u64
+        self.removed + self.queue.len() as u64
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -90,8 +90,8 @@ impl Mailbox {
     }
 
     /// Returns the number of messages dropped since the last call.
-    pub(super) fn take_untold(&mut self) -> u64 {
-        self.dropped - std::mem::replace(&mut self.told, self.dropped)
+    pub(super) fn take_unreported(&mut self) -> u64 {
+        self.dropped - std::mem::replace(&mut self.reported, self.dropped)
     }
 
     /// Returns the total number of messages dropped to make space for newer ones.

@@ -1,22 +1,22 @@
 //! The MQTT server state of a node: its clients' connections and sessions.
 
+mod admission;
 mod client;
-mod connecting;
-mod contest;
-mod ending;
+mod id_conflict;
 mod info;
-mod latecomers;
+mod late_retained;
 mod mailbox;
-mod moving;
+mod migration;
 mod output;
-mod publishing;
+mod publish;
+mod registry;
 mod replies;
 mod retained;
 mod settings;
-mod sharing;
-mod shelf;
-mod stopping;
-mod subscribing;
+mod shared;
+mod shutdown;
+mod subscribe;
+mod teardown;
 mod window;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -29,17 +29,17 @@ use phalanx_base::NodeId;
 use phalanx_topics::{Delivery, Exchange, Now, Qos, Receipt, SubscriberId};
 
 use self::client::Access;
-use self::moving::Moving;
-use self::replies::{Asked, Waiting};
-use self::shelf::Shelf;
-use self::stopping::Stopping;
+use self::migration::Migrations;
+use self::registry::Registry;
+use self::replies::{ReplyKind, Waiters};
+use self::shutdown::Shutdown;
 use crate::access::{Identity, Rules};
 use crate::codec::{Malformed, Packet, Reason};
 
-pub use connecting::Refused;
-pub use contest::Contested;
+pub use admission::Refused;
+pub use id_conflict::Contested;
 pub use info::{ClientInfo, ClientsStatus};
-pub use moving::ClientQuestion;
+pub use migration::ClientQuestion;
 pub use settings::ClientSettings;
 
 /// Identifies a connection. The listener assigns the IDs and must never reuse one.
@@ -76,35 +76,35 @@ pub enum Output {
 pub struct Clients {
     settings: ClientSettings,
     seed: u64,
-    ids_given: u64,
+    assigned_ids: u64,
     access: Access,
-    shelf: Shelf,
+    registry: Registry,
     /// The clients that have output to send.
     ready: VecDeque<SubscriberId>,
     /// The clients whose search for retained messages is paused, until this node has synced them or other
     /// work has run.
-    looking: VecDeque<SubscriberId>,
+    retained_waiters: VecDeque<SubscriberId>,
     /// The number of retained topics that may still be examined before yielding to other work.
-    looks: usize,
-    looks_again_at: Option<Instant>,
+    scan_budget: usize,
+    resume_scan_at: Option<Instant>,
     /// The time until which some recent subscriber accepts late retained messages.
-    heard_until: Option<Instant>,
+    late_retained_until: Option<Instant>,
     closing: VecDeque<Output>,
     timers: BTreeSet<(Instant, SubscriberId)>,
-    waiting: Waiting,
+    waiting: Waiters,
     /// The share group members whose capacity may have changed.
     members: Vec<SubscriberId>,
     /// The share group members that are denied access to at least one of their groups.
-    barred: Vec<SubscriberId>,
+    denied_members: Vec<SubscriberId>,
     /// Deliveries for subscribers that are not MQTT clients.
     others: VecDeque<Delivery>,
     /// A scratch buffer that is reused for each message.
     deliveries: Vec<Delivery>,
     encoded: Option<output::Encoded>,
-    counted: ClientsStatus,
-    moving: Moving,
-    contested: VecDeque<Contested>,
-    stopping: Option<Stopping>,
+    counters: ClientsStatus,
+    migrations: Migrations,
+    id_conflicts: VecDeque<Contested>,
+    shutdown: Option<Shutdown>,
 }
 
 impl Clients {
@@ -115,64 +115,72 @@ impl Clients {
         Self {
             settings,
             seed,
-            ids_given: 0,
+            assigned_ids: 0,
             access: Access::default(),
-            shelf: Shelf::default(),
+            registry: Registry::default(),
             ready: VecDeque::new(),
-            looking: VecDeque::new(),
-            looks: settings::LOOKS_MAX,
-            looks_again_at: None,
-            heard_until: None,
+            retained_waiters: VecDeque::new(),
+            scan_budget: settings::SCAN_BUDGET,
+            resume_scan_at: None,
+            late_retained_until: None,
             closing: VecDeque::new(),
             timers: BTreeSet::new(),
-            waiting: Waiting::default(),
+            waiting: Waiters::default(),
             members: Vec::new(),
-            barred: Vec::new(),
+            denied_members: Vec::new(),
             others: VecDeque::new(),
             deliveries: Vec::new(),
             encoded: None,
-            counted: ClientsStatus::default(),
-            moving: Moving::default(),
-            contested: VecDeque::new(),
-            stopping: None,
+            counters: ClientsStatus::default(),
+            migrations: Migrations::default(),
+            id_conflicts: VecDeque::new(),
+            shutdown: None,
         }
     }
 
     /// Resets the Keep Alive timer of an accepted client that has sent part of a packet.
     pub fn heard(&mut self, now: Now, connection: ConnectionId) {
-        let Some(client) = self.shelf.of(connection).and_then(|who| self.shelf.get_mut(who)) else { return };
-        client.last_chance = None;
+        let Some(client) = self
+            .registry
+            .find_by_connection(connection)
+            .and_then(|subscriber| self.registry.get_mut(subscriber))
+        else {
+            return;
+        };
+        client.grace_until = None;
         if let Some(link) = &mut client.connection {
-            link.heard_at = now.at;
+            link.last_received_at = now.at;
         }
     }
 
     /// Handles a packet from an accepted client.
     pub fn handle(&mut self, now: Now, exchange: &mut Exchange, connection: ConnectionId, packet: Packet) {
-        let Some(who) = self.shelf.of(connection) else { return };
-        let Some(client) = self.shelf.get_mut(who) else { return };
-        client.follow(&self.access);
-        client.last_chance = None;
+        let Some(subscriber) = self.registry.find_by_connection(connection) else { return };
+        let Some(client) = self.registry.get_mut(subscriber) else { return };
+        client.refresh_permissions(&self.access);
+        client.grace_until = None;
         let Some(link) = &mut client.connection else { return };
-        link.heard_at = now.at;
+        link.last_received_at = now.at;
         if link.out.len() > settings::REPLIES_BYTES_MAX {
-            return self.close(now, exchange, who, Reason::QUOTA_EXCEEDED);
+            return self.close(now, exchange, subscriber, Reason::QUOTA_EXCEEDED);
         }
         match packet {
-            Packet::Publish(publish) => self.publish(now, exchange, who, publish),
+            Packet::Publish(publish) => self.publish(now, exchange, subscriber, publish),
             Packet::PubAck(_)
             | Packet::PubRec(_)
             | Packet::PubRel(_)
             | Packet::PubComp(_)
             | Packet::PingReq => {
                 client.handle_ack(&packet);
-                client.note(&mut self.members);
+                client.mark_capacity_changed(&mut self.members);
                 client.wake(&mut self.ready);
             }
-            Packet::Subscribe(subscribe) => self.subscribe(now, exchange, who, subscribe),
-            Packet::Unsubscribe(unsubscribe) => self.unsubscribe(exchange, who, &unsubscribe),
-            Packet::Disconnect(disconnect) => self.disconnect(now, exchange, who, disconnect),
-            Packet::Connect(_) | Packet::Auth(_) => self.close(now, exchange, who, Reason::PROTOCOL_ERROR),
+            Packet::Subscribe(subscribe) => self.subscribe(now, exchange, subscriber, subscribe),
+            Packet::Unsubscribe(unsubscribe) => self.unsubscribe(exchange, subscriber, &unsubscribe),
+            Packet::Disconnect(disconnect) => self.disconnect(now, exchange, subscriber, disconnect),
+            Packet::Connect(_) | Packet::Auth(_) => {
+                self.close(now, exchange, subscriber, Reason::PROTOCOL_ERROR)
+            }
         }
     }
 
@@ -185,13 +193,13 @@ impl Clients {
         connection: ConnectionId,
         why: &Malformed,
     ) {
-        self.counted.malformed += 1;
-        let staged = match self.shelf.of(connection) {
-            Some(who) => self.part(now, exchange, who, true),
+        self.counters.malformed += 1;
+        let staged = match self.registry.find_by_connection(connection) {
+            Some(subscriber) => self.detach(now, exchange, subscriber, true),
             None => Some(Bytes::new()),
         };
-        let last_words = staged.map(|staged| [staged, why.last_words()].concat());
-        self.closing.push_back(Output::Close(connection, last_words.unwrap_or_default().into()));
+        let final_bytes = staged.map(|staged| [staged, why.last_words()].concat());
+        self.closing.push_back(Output::Close(connection, final_bytes.unwrap_or_default().into()));
     }
 
     /// Removes the deliveries for MQTT clients from `deliveries` and queues them. MQTT clients have even
@@ -207,52 +215,52 @@ impl Clients {
         if deliveries.is_empty() {
             return;
         }
-        self.moving.sender = Some(sender.clone());
+        self.migrations.sender = Some(sender.clone());
         self.deliver(now, deliveries);
-        self.moving.sender = None;
+        self.migrations.sender = None;
     }
 
     fn accept(&mut self, now: Now, delivery: Delivery) {
-        let Some(client) = self.shelf.get_mut(delivery.to) else {
+        let Some(client) = self.registry.get_mut(delivery.to) else {
             if delivery.to == SubscriberId::MARKS {
-                self.marked(&delivery.message.payload);
+                self.handle_mark(&delivery.message.payload);
             }
             return;
         };
-        if client.leaving.is_none() {
+        if client.outbound.is_none() {
             // Skip this during a migration, where queued messages must keep their positions.
-            client.follow(&self.access);
+            client.refresh_permissions(&self.access);
         }
         if !client.may_get(&delivery.message.topic) {
-            self.counted.denied += 1;
+            self.counters.denied += 1;
             return;
         }
         let messages_max = match client.connection {
             Some(_) => usize::MAX,
             None if delivery.qos == Qos::AtMostOnce => {
-                self.counted.away += 1;
+                self.counters.away += 1;
                 return;
             }
             None => self.settings.queue_messages_max,
         };
         if delivery.message.expires_at.is_some_and(|at| at <= now.at) {
-            self.counted.expired += 1;
+            self.counters.expired += 1;
             return;
         }
         if delivery.message.retain {
-            client.heard = client.heard.take().filter(|heard| heard.until() > now.at);
-            if let Some(heard) = &mut client.heard {
-                heard.add(&delivery.message.topic);
+            client.seen_retained = client.seen_retained.take().filter(|seen| seen.until() > now.at);
+            if let Some(seen) = &mut client.seen_retained {
+                seen.add(&delivery.message.topic);
             }
         }
         let bytes_max = self.settings.queue_bytes_max;
         let caps = (messages_max, bytes_max);
-        self.counted.overflowed += match (&mut client.gate, &mut client.leaving, self.moving.sender()) {
-            (Some(gate), _, Some(sender)) => gate.keep(sender, delivery, caps),
-            (None, Some(leaving), Some(sender)) if leaving.has_mark(sender) => leaving.keep(delivery, caps),
+        self.counters.overflowed += match (&mut client.gate, &mut client.outbound, self.migrations.sender()) {
+            (Some(gate), _, Some(sender)) => gate.buffer(sender, delivery, caps),
+            (None, Some(leaving), Some(sender)) if leaving.has_mark(sender) => leaving.buffer(delivery, caps),
             _ => client.mailbox.push(delivery, messages_max, bytes_max),
         };
-        client.note(&mut self.members);
+        client.mark_capacity_changed(&mut self.members);
         client.wake(&mut self.ready);
     }
 
@@ -264,10 +272,10 @@ impl Clients {
 
     /// Handles a receipt that the exchange has settled, and releases the acknowledgements that waited for it.
     pub fn settled(&mut self, _now: Now, receipt: Receipt) {
-        self.announced(receipt);
+        self.handle_routes_announced(receipt);
         while let Some(waiter) = self.waiting.take(receipt) {
-            let Some(client) = self.shelf.get_mut(waiter.who) else { continue };
-            if let Asked::Publish(Some(id)) = waiter.asked
+            let Some(client) = self.registry.get_mut(waiter.subscriber) else { continue };
+            if let ReplyKind::Publish(Some(id)) = waiter.kind
                 && let Some(received) = client.received.get_mut(&id)
                 && received.waiting == Some(receipt)
             {
@@ -275,9 +283,9 @@ impl Clients {
             }
             let link = client.connection.as_mut().filter(|link| link.id == waiter.connection);
             let Some(link) = link else { continue };
-            match waiter.asked {
-                Asked::Publish(_) => link.acks.settle(waiter.number),
-                Asked::Subscribe => link.granted.settle(waiter.number),
+            match waiter.kind {
+                ReplyKind::Publish(_) => link.acks.settle(waiter.number),
+                ReplyKind::Subscribe => link.subacks.settle(waiter.number),
             }
             client.release();
             client.wake(&mut self.ready);
@@ -287,9 +295,9 @@ impl Clients {
     /// Replaces the access rules. They take effect immediately, including for queued messages.
     pub fn set_rules(&mut self, rules: Arc<Rules>) {
         self.access = Access { rules, version: self.access.version + 1 };
-        for who in std::mem::take(&mut self.barred) {
-            if let Some(client) = self.shelf.get_mut(who) {
-                client.note(&mut self.members);
+        for subscriber in std::mem::take(&mut self.denied_members) {
+            if let Some(client) = self.registry.get_mut(subscriber) {
+                client.mark_capacity_changed(&mut self.members);
             }
         }
     }

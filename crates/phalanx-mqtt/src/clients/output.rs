@@ -10,7 +10,7 @@ use phalanx_topics::{Delivery, Exchange, Message, Now, Qos, RetainedPlace, Subsc
 
 use super::client::{Client, Connection};
 use super::retained::Cursor;
-use super::settings::{LOOKS_MAX, PIECE_BYTES_MAX};
+use super::settings::{CHUNK_BYTES_MAX, SCAN_BUDGET};
 use super::{Clients, ClientsStatus, ConnectionId, Output};
 use crate::codec::{AckKind, Outgoing, Reason, SHARED_BYTES_MIN, Version, ack, encode_publish};
 use crate::{WorkerClient, missed};
@@ -33,55 +33,68 @@ impl Clients {
     /// Returns the next action for the listener. A connection has at most one chunk in flight until
     /// [`written`](Self::written) is called. A chunk is up to 64 KiB, or one larger message.
     pub fn poll_output(&mut self, now: Now, exchange: &mut Exchange) -> Option<Output> {
-        self.follow_moves(now, exchange);
+        self.advance_migrations(now, exchange);
         if let Some(output) = self.closing.pop_front() {
             return Some(output);
         }
-        while let Some(who) = self.next_ready(now, exchange) {
-            let Some(client) = self.shelf.get_mut(who) else { continue };
+        while let Some(subscriber) = self.next_ready(now, exchange) {
+            let Some(client) = self.registry.get_mut(subscriber) else { continue };
             client.is_ready = false;
-            client.follow(&self.access);
-            client.check_cover(exchange);
-            let piece = client.fill(now, exchange, &mut self.encoded, &mut self.looks, &mut self.counted);
-            client.note(&mut self.members);
-            let is_looking = !client.retained.is_empty() && (self.looks == 0 || !exchange.knows_retained());
-            if is_looking && !client.is_looking {
-                client.is_looking = true;
-                self.looking.push_back(who);
+            client.refresh_permissions(&self.access);
+            client.update_coverage(exchange);
+            let chunk = client.next_chunk(
+                now,
+                exchange,
+                &mut self.encoded,
+                &mut self.scan_budget,
+                &mut self.counters,
+            );
+            client.mark_capacity_changed(&mut self.members);
+            let awaits_retained =
+                !client.retained.is_empty() && (self.scan_budget == 0 || !exchange.knows_retained());
+            if awaits_retained && !client.awaits_retained {
+                client.awaits_retained = true;
+                self.retained_waiters.push_back(subscriber);
             }
-            if let Some((connection, bytes)) = piece {
+            if let Some((connection, bytes)) = chunk {
                 return Some(Output::Send(connection, bytes));
             }
         }
         self.encoded = None;
-        self.looks_again_at = (self.looks == 0 && !self.looking.is_empty()).then_some(now.at);
-        self.looks = LOOKS_MAX;
+        self.resume_scan_at = (self.scan_budget == 0 && !self.retained_waiters.is_empty()).then_some(now.at);
+        self.scan_budget = SCAN_BUDGET;
         None
     }
 
     /// Returns the next client that may have output to send.
     fn next_ready(&mut self, now: Now, exchange: &mut Exchange) -> Option<SubscriberId> {
-        self.share(now, exchange);
-        self.ready.pop_front().or_else(|| self.next_looking(exchange))
+        self.dispatch_shared(now, exchange);
+        self.ready.pop_front().or_else(|| self.next_retained_waiter(exchange))
     }
 
     /// Returns the next client whose search for retained messages can resume.
-    fn next_looking(&mut self, exchange: &Exchange) -> Option<SubscriberId> {
-        if self.looking.is_empty() || self.looks == 0 || !exchange.knows_retained() {
+    fn next_retained_waiter(&mut self, exchange: &Exchange) -> Option<SubscriberId> {
+        if self.retained_waiters.is_empty() || self.scan_budget == 0 || !exchange.knows_retained() {
             return None;
         }
-        let who = self.looking.pop_front()?;
-        if let Some(client) = self.shelf.get_mut(who) {
-            client.is_looking = false;
+        let subscriber = self.retained_waiters.pop_front()?;
+        if let Some(client) = self.registry.get_mut(subscriber) {
+            client.awaits_retained = false;
         }
-        Some(who)
+        Some(subscriber)
     }
 
     /// Reports that a connection's last chunk has been written, so that it can get the next one.
     pub fn written(&mut self, connection: ConnectionId) {
-        let Some(client) = self.shelf.of(connection).and_then(|who| self.shelf.get_mut(who)) else { return };
+        let Some(client) = self
+            .registry
+            .find_by_connection(connection)
+            .and_then(|subscriber| self.registry.get_mut(subscriber))
+        else {
+            return;
+        };
         if let Some(link) = &mut client.connection {
-            link.is_under_way = false;
+            link.is_writing = false;
         }
         client.wake(&mut self.ready);
     }
@@ -109,58 +122,64 @@ fn outgoing(now: Now, delivery: &Delivery, id: u16, dup: bool) -> Outgoing<'_> {
 
 impl Client {
     /// Encodes the next chunk for the client's connection, if there is anything to send.
-    fn fill(
+    fn next_chunk(
         &mut self,
         now: Now,
         exchange: &Exchange,
         encoded: &mut Option<Encoded>,
-        looks: &mut usize,
-        counted: &mut ClientsStatus,
+        budget: &mut usize,
+        counters: &mut ClientsStatus,
     ) -> Option<(ConnectionId, Bytes)> {
-        let link = self.connection.as_mut().filter(|link| !link.is_under_way && !link.is_held)?;
+        let link = self.connection.as_mut().filter(|link| !link.is_writing && !link.is_held)?;
         let id = link.id;
         if let Some(tail) = link.tail.take() {
-            link.is_under_way = true;
+            link.is_writing = true;
             return Some((id, tail));
         }
-        let untold = self.mailbox.take_untold();
-        if untold > 0 && WorkerClient::is_reserved(&self.id) {
-            missed::tell(&mut link.out, untold);
+        let unreported = self.mailbox.take_unreported();
+        if unreported > 0 && WorkerClient::is_reserved(&self.id) {
+            missed::encode(&mut link.out, unreported);
         }
         let mut out = mem::take(&mut link.out);
-        let alone = if out.is_empty() { self.alone(encoded, counted) } else { None };
-        let bytes = alone.unwrap_or_else(|| {
-            self.repeat(now, &mut out, counted);
+        let cached = if out.is_empty() { self.encode_single(encoded, counters) } else { None };
+        let bytes = cached.unwrap_or_else(|| {
+            self.resend(now, &mut out, counters);
             if !self.window.has_unsent() {
-                while self.put_retained(now, exchange, &mut out, looks, counted)
-                    || self.put_queued(now, &mut out, counted)
-                    || self.put_shared(now, &mut out, counted)
+                while self.put_retained(now, exchange, &mut out, budget, counters)
+                    || self.put_queued(now, &mut out, counters)
+                    || self.put_shared(now, &mut out, counters)
                 {}
             }
             out.freeze()
         });
         if let Some(link) = &mut self.connection {
-            link.is_under_way = !bytes.is_empty();
+            link.is_writing = !bytes.is_empty();
         }
         (!bytes.is_empty()).then_some((id, bytes))
     }
 
     /// Fast path for a queue with a single QoS 0 message that needs no client-specific fields. Returns its
     /// encoding, which is shared between clients.
-    fn alone(&mut self, encoded: &mut Option<Encoded>, counted: &mut ClientsStatus) -> Option<Bytes> {
+    fn encode_single(
+        &mut self,
+        encoded: &mut Option<Encoded>,
+        counters: &mut ClientsStatus,
+    ) -> Option<Bytes> {
         let link = self.connection.as_ref()?;
         let has_more = self.mailbox.len() != 1 || !self.retained.is_empty() || self.window.has_unsent();
         let delivery = self.mailbox.front().filter(|_| !has_more)?;
         let Delivery { message, qos, ids, retain, .. } = delivery;
-        let is_own = !ids.is_empty() || message.expires_at.is_some() || link.told_max > 0;
-        if *qos != Qos::AtMostOnce || is_own || message.payload.len() >= SHARED_BYTES_MIN {
+        let is_client_specific =
+            !ids.is_empty() || message.expires_at.is_some() || link.outbound_aliases_max > 0;
+        if *qos != Qos::AtMostOnce || is_client_specific || message.payload.len() >= SHARED_BYTES_MIN {
             return None;
         }
-        let known = encoded.as_ref().filter(|known| {
-            Arc::ptr_eq(&known.message, message) && (known.version, known.retain) == (link.version, *retain)
+        let cached = encoded.as_ref().filter(|cached| {
+            Arc::ptr_eq(&cached.message, message)
+                && (cached.version, cached.retain) == (link.version, *retain)
         });
-        let bytes = if let Some(known) = known {
-            known.bytes.clone()
+        let bytes = if let Some(cached) = cached {
+            cached.bytes.clone()
         } else {
             let mut out = BytesMut::new();
             let publish = Outgoing {
@@ -185,15 +204,15 @@ impl Client {
         let fits = bytes.len() <= link.packet_bytes_max;
         self.mailbox.pop();
         if !fits {
-            counted.oversized += 1;
+            counters.oversized += 1;
             return None;
         }
-        counted.sent += 1;
+        counters.sent += 1;
         Some(bytes)
     }
 
     /// Resends the packets that were in flight on the previous connection, in their original order.
-    fn repeat(&mut self, now: Now, out: &mut BytesMut, counted: &mut ClientsStatus) {
+    fn resend(&mut self, now: Now, out: &mut BytesMut, counters: &mut ClientsStatus) {
         let Some(link) = &mut self.connection else { return };
         while link.tail.is_none()
             && self.window.sent() < link.window
@@ -202,16 +221,16 @@ impl Client {
             let id = entry.id;
             let Some(delivery) = &entry.delivery else {
                 ack(out, link.version, AckKind::PubRel, id, Reason::SUCCESS);
-                self.window.sent_again(id);
+                self.window.mark_resent(id);
                 continue;
             };
-            if !has_room(out, delivery) {
+            if !fits_in_chunk(out, delivery) {
                 return;
             }
             if link.encode(out, outgoing(now, delivery, id, true)) {
-                self.window.sent_again(id);
+                self.window.mark_resent(id);
             } else {
-                counted.oversized += 1;
+                counters.oversized += 1;
                 let qos = delivery.qos;
                 self.window.finish(id, qos);
             }
@@ -225,27 +244,27 @@ impl Client {
         now: Now,
         exchange: &Exchange,
         out: &mut BytesMut,
-        looks: &mut usize,
-        counted: &mut ClientsStatus,
+        budget: &mut usize,
+        counters: &mut ClientsStatus,
     ) -> bool {
         if self.retained.is_empty() || !exchange.knows_retained() {
             return false;
         }
         while self.mailbox.len() < QUEUE_FIRST
-            && *looks > 0
+            && *budget > 0
             && let Some(mut entry) = self.retained.first_entry()
         {
             // The client may have unsubscribed before the SUBACK was sent.
             let is_begun = entry.get().place != RetainedPlace::default();
-            if !is_begun && exchange.subscription(self.who, entry.key()).is_none() {
+            if !is_begun && exchange.subscription(self.subscriber, entry.key()).is_none() {
                 entry.remove();
                 continue;
             }
             let Cursor { topics, qos, id, place } = entry.get_mut();
-            let next = topics.last().and_then(|topics| exchange.find_retained(now, topics, place, looks));
+            let next = topics.last().and_then(|topics| exchange.find_retained(now, topics, place, budget));
             let Some(message) = next else {
-                if *looks > 0 {
-                    *looks -= 1;
+                if *budget > 0 {
+                    *budget -= 1;
                     topics.pop();
                     *place = RetainedPlace::default();
                     if topics.is_empty() {
@@ -255,17 +274,17 @@ impl Client {
                 continue;
             };
             let (qos, ids) = (message.qos.min(*qos), id.iter().copied().collect());
-            let delivery = Delivery { to: self.who, message, qos, ids, retain: true };
-            if !self.can_take(out, &delivery) {
+            let delivery = Delivery { to: self.subscriber, message, qos, ids, retain: true };
+            if !self.can_send(out, &delivery) {
                 return false;
             }
             if let Some(mut entry) = self.retained.first_entry() {
                 entry.get_mut().place.pass();
             }
             let topic = &delivery.message.topic;
-            let has_it = self.heard.as_ref().is_some_and(|heard| heard.has(topic));
-            if !has_it && self.may_get(topic) {
-                self.put(now, out, delivery, counted);
+            let is_seen = self.seen_retained.as_ref().is_some_and(|seen| seen.has(topic));
+            if !is_seen && self.may_get(topic) {
+                self.put(now, out, delivery, counters);
                 return true;
             }
         }
@@ -274,27 +293,27 @@ impl Client {
 
     /// Encodes the next queued message, or drops it if it has expired. Returns `false` if there is none or it
     /// does not fit.
-    fn put_queued(&mut self, now: Now, out: &mut BytesMut, counted: &mut ClientsStatus) -> bool {
+    fn put_queued(&mut self, now: Now, out: &mut BytesMut, counters: &mut ClientsStatus) -> bool {
         let Some(delivery) = self.mailbox.front() else { return false };
-        let is_over = delivery.message.expires_at.is_some_and(|at| at <= now.at);
-        if !is_over && !self.can_take(out, delivery) {
+        let is_expired = delivery.message.expires_at.is_some_and(|at| at <= now.at);
+        if !is_expired && !self.can_send(out, delivery) {
             return false;
         }
         if let Some(delivery) = self.mailbox.pop() {
-            if is_over {
-                counted.expired += 1;
+            if is_expired {
+                counters.expired += 1;
             } else {
-                self.put(now, out, delivery, counted);
+                self.put(now, out, delivery, counters);
             }
         }
         true
     }
 
     /// Returns whether a delivery fits in the current chunk and the client's in-flight window.
-    pub(super) fn can_take(&self, out: &BytesMut, delivery: &Delivery) -> bool {
+    pub(super) fn can_send(&self, out: &BytesMut, delivery: &Delivery) -> bool {
         let link = self.connection.as_ref().filter(|link| link.tail.is_none());
         let Some(window) = link.map(|link| link.window) else { return false };
-        (delivery.qos == Qos::AtMostOnce || self.window.len() < window) && has_room(out, delivery)
+        (delivery.qos == Qos::AtMostOnce || self.window.len() < window) && fits_in_chunk(out, delivery)
     }
 
     pub(super) fn put(
@@ -302,15 +321,15 @@ impl Client {
         now: Now,
         out: &mut BytesMut,
         delivery: Delivery,
-        counted: &mut ClientsStatus,
+        counters: &mut ClientsStatus,
     ) {
         let Some(link) = &mut self.connection else { return };
         let id = if delivery.qos == Qos::AtMostOnce { 0 } else { self.window.next_id() };
         if !link.encode(out, outgoing(now, &delivery, id, false)) {
-            counted.oversized += 1;
+            counters.oversized += 1;
             return;
         }
-        counted.sent += 1;
+        counters.sent += 1;
         if delivery.qos != Qos::AtMostOnce {
             self.window.push(id, delivery);
         }
@@ -320,22 +339,22 @@ impl Client {
 impl Connection {
     /// Encodes a PUBLISH. Returns `false` if it exceeds the client's Maximum Packet Size.
     fn encode(&mut self, out: &mut BytesMut, mut publish: Outgoing<'_>) -> bool {
-        if self.told_max > 0 {
-            let known = self.told.get(&publish.message.topic).map(|alias| (*alias, true));
-            let count = self.told.len() as u16;
-            publish.alias = known.or((count < self.told_max).then_some((count + 1, false)));
+        if self.outbound_aliases_max > 0 {
+            let known = self.outbound_aliases.get(&publish.message.topic).map(|alias| (*alias, true));
+            let count = self.outbound_aliases.len() as u16;
+            publish.alias = known.or((count < self.outbound_aliases_max).then_some((count + 1, false)));
         }
-        let is_out = encode_publish(out, &mut self.tail, self.version, self.packet_bytes_max, &publish);
-        if is_out && let Some((alias, false)) = publish.alias {
-            self.told.insert(publish.message.topic.clone(), alias);
+        let is_encoded = encode_publish(out, &mut self.tail, self.version, self.packet_bytes_max, &publish);
+        if is_encoded && let Some((alias, false)) = publish.alias {
+            self.outbound_aliases.insert(publish.message.topic.clone(), alias);
         }
-        is_out
+        is_encoded
     }
 }
 
 /// Returns whether a delivery fits in the chunk `out`. An empty chunk accepts any message.
-fn has_room(out: &BytesMut, delivery: &Delivery) -> bool {
+fn fits_in_chunk(out: &BytesMut, delivery: &Delivery) -> bool {
     let (bytes, payload) = (delivery.message.bytes(), delivery.message.payload.len());
     let bytes = if payload < SHARED_BYTES_MIN { bytes } else { bytes - payload };
-    out.is_empty() || out.len() + bytes <= PIECE_BYTES_MAX
+    out.is_empty() || out.len() + bytes <= CHUNK_BYTES_MAX
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use phalanx_topics::{Receipt, SubscriberId};
 
 use super::ConnectionId;
-use super::settings::LAST_CHANCE;
+use super::settings::TIMEOUT_GRACE;
 
 /// How long a publisher waits for all nodes to receive its message. Its connection is then closed, so that it
 /// resends the message.
@@ -63,7 +63,7 @@ impl<T> Replies<T> {
 
 /// The kind of packet whose acknowledgement waits for a receipt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Asked {
+pub(super) enum ReplyKind {
     /// A PUBLISH. For QoS 2 this holds the packet ID, which outlives the connection.
     Publish(Option<u16>),
     /// A SUBSCRIBE.
@@ -73,30 +73,30 @@ pub(super) enum Asked {
 /// Identifies an acknowledgement that waits for a receipt.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Waiter {
-    pub(super) who: SubscriberId,
+    pub(super) subscriber: SubscriberId,
     pub(super) connection: ConnectionId,
-    pub(super) asked: Asked,
+    pub(super) kind: ReplyKind,
     /// The sequence number among the connection's acknowledgements of this kind.
     pub(super) number: u64,
 }
 
 /// The pending acknowledgements of all clients, indexed by receipt.
 #[derive(Debug, Default)]
-pub(super) struct Waiting {
+pub(super) struct Waiters {
     waiters: BTreeMap<(Receipt, u64), Waiter>,
     deadlines: VecDeque<(Instant, (Receipt, u64))>,
     /// The waiters past their deadline. They get a grace period, because this node may just not have
     /// processed their receipts yet.
-    last_chances: VecDeque<(Instant, (Receipt, u64))>,
+    grace_deadlines: VecDeque<(Instant, (Receipt, u64))>,
     count: u64,
 }
 
-impl Waiting {
+impl Waiters {
     pub(super) fn add(&mut self, now: Instant, receipt: Receipt, waiter: Waiter) {
         self.count += 1;
         let key = (receipt, self.count);
         self.waiters.insert(key, waiter);
-        if matches!(waiter.asked, Asked::Publish(_)) {
+        if matches!(waiter.kind, ReplyKind::Publish(_)) {
             self.deadlines.push_back((now + PUBLISH_DEADLINE, key));
         }
     }
@@ -105,14 +105,14 @@ impl Waiting {
     pub(super) fn take(&mut self, receipt: Receipt) -> Option<Waiter> {
         let key = *self.waiters.range((receipt, 0)..=(receipt, u64::MAX)).next()?.0;
         let waiter = self.waiters.remove(&key);
-        for deadlines in [&mut self.deadlines, &mut self.last_chances] {
+        for deadlines in [&mut self.deadlines, &mut self.grace_deadlines] {
             while deadlines.pop_front_if(|(_, key)| !self.waiters.contains_key(key)).is_some() {}
         }
         waiter
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
-        let first = [&self.deadlines, &self.last_chances].map(VecDeque::front);
+        let first = [&self.deadlines, &self.grace_deadlines].map(VecDeque::front);
         first.into_iter().flatten().map(|(deadline, _)| *deadline).min()
     }
 
@@ -120,9 +120,9 @@ impl Waiting {
     /// settled, in case the client reconnects.
     pub(super) fn overdue(&mut self, now: Instant) -> Option<Waiter> {
         while let Some((_, key)) = self.deadlines.pop_front_if(|(deadline, _)| *deadline <= now) {
-            self.last_chances.push_back((now + LAST_CHANCE, key));
+            self.grace_deadlines.push_back((now + TIMEOUT_GRACE, key));
         }
-        while let Some((_, key)) = self.last_chances.pop_front_if(|(deadline, _)| *deadline <= now) {
+        while let Some((_, key)) = self.grace_deadlines.pop_front_if(|(deadline, _)| *deadline <= now) {
             if let Some(waiter) = self.waiters.get(&key) {
                 return Some(*waiter);
             }

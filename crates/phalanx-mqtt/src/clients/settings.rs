@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// The maximum size in bytes of a chunk of small packets. A single message may be larger.
-pub(super) const PIECE_BYTES_MAX: usize = 64 << 10;
+pub(super) const CHUNK_BYTES_MAX: usize = 64 << 10;
 
 /// The maximum size in bytes of the control packets buffered for a client that does not read. Above it, the
 /// connection is closed.
@@ -14,11 +14,11 @@ pub(super) const FILTERS_WAITING_MAX: usize = 10_000;
 
 /// The number of retained topics examined before yielding to other work. This takes a few hundred
 /// microseconds.
-pub(super) const LOOKS_MAX: usize = 1_000;
+pub(super) const SCAN_BUDGET: usize = 1_000;
 
 /// The grace period after a client's deadline. If the machine was paused, packets that the client sent in
 /// time may still be unread.
-pub(super) const LAST_CHANCE: Duration = Duration::from_millis(500);
+pub(super) const TIMEOUT_GRACE: Duration = Duration::from_millis(500);
 
 /// The maximum number of Topic Aliases per connection, in each direction.
 pub(super) const TOPIC_ALIASES_MAX: u16 = 128;

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use phalanx_topics::{Delivery, Qos};
 
 /// The size of the block of packet IDs that a session cycles through.
-const IDS: u16 = 64;
+const ID_BLOCK_SIZE: u16 = 64;
 
 /// A message in flight to a client.
 #[derive(Debug)]
@@ -43,16 +43,16 @@ impl Window {
     /// Switches to a block of packet IDs that the session is unlikely to have used. A client remembers the
     /// QoS 2 IDs that were in flight when its node failed, and would drop a new message with such an ID as a
     /// duplicate.
-    pub(super) fn begin_anew(&mut self, unix_ms: u64) {
+    pub(super) fn switch_id_block(&mut self, unix_ms: u64) {
         // Skip the first block, which sessions use until they first migrate.
-        let block = 1 + unix_ms % u64::from(u16::MAX / IDS);
-        self.last_id = block as u16 * IDS;
+        let block = 1 + unix_ms % u64::from(u16::MAX / ID_BLOCK_SIZE);
+        self.last_id = block as u16 * ID_BLOCK_SIZE;
     }
 
     /// Returns the next free packet ID. IDs wrap around within the current block.
     pub(super) fn next_id(&self) -> u16 {
-        let begin = self.last_id - self.last_id % IDS;
-        let in_block = (1..=IDS).map(|step| begin + (self.last_id - begin + step) % IDS);
+        let begin = self.last_id - self.last_id % ID_BLOCK_SIZE;
+        let in_block = (1..=ID_BLOCK_SIZE).map(|step| begin + (self.last_id - begin + step) % ID_BLOCK_SIZE);
         // The block runs out only if the application configures a larger window. Any free ID is used then.
         let is_free = |id: &u16| *id > 0 && !self.entries.iter().any(|entry| entry.id == *id);
         in_block.chain(1..=u16::MAX).find(is_free).unwrap_or(1)
@@ -76,7 +76,7 @@ impl Window {
     }
 
     /// Marks all messages for resending on the next connection.
-    pub(super) fn park(&mut self) {
+    pub(super) fn mark_unsent(&mut self) {
         self.unsent = self.entries.len();
         for entry in &mut self.entries {
             entry.is_sent = false;
@@ -89,7 +89,7 @@ impl Window {
     }
 
     /// Marks the message with packet ID `id` as resent.
-    pub(super) fn sent_again(&mut self, id: u16) {
+    pub(super) fn mark_resent(&mut self, id: u16) {
         if let Some(entry) = self.entries.iter_mut().find(|entry| entry.id == id && !entry.is_sent) {
             entry.is_sent = true;
             self.unsent -= 1;
@@ -120,7 +120,7 @@ impl Window {
     }
 
     /// Handles a PUBREC. Returns whether a QoS 2 message with this packet ID is in flight.
-    pub(super) fn received(&mut self, id: u16) -> bool {
+    pub(super) fn handle_pubrec(&mut self, id: u16) -> bool {
         let Some(entry) = self.entries.iter_mut().find(|entry| entry.id == id) else { return false };
         if entry.delivery.as_ref().is_some_and(|delivery| delivery.qos != Qos::ExactlyOnce) {
             return false;
@@ -130,12 +130,12 @@ impl Window {
     }
 
     /// Handles a PUBCOMP, which frees the packet ID. Returns whether it was expected.
-    pub(super) fn completed(&mut self, id: u16) -> bool {
+    pub(super) fn handle_pubcomp(&mut self, id: u16) -> bool {
         self.remove(id, |entry| entry.delivery.is_none())
     }
 
-    fn remove(&mut self, id: u16, is_it: impl Fn(&InFlight) -> bool) -> bool {
-        let Some(index) = self.entries.iter().position(|entry| entry.id == id && is_it(entry)) else {
+    fn remove(&mut self, id: u16, predicate: impl Fn(&InFlight) -> bool) -> bool {
+        let Some(index) = self.entries.iter().position(|entry| entry.id == id && predicate(entry)) else {
             return false;
         };
         if let Some(entry) = self.entries.remove(index) {
@@ -154,12 +154,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_go_round_and_skip_those_in_use() {
+    fn packet_ids_wrap_around_and_skip_those_in_use() {
         let message = Arc::new(Message::new(TopicName::new("x").unwrap(), ""));
         let qos = Qos::AtLeastOnce;
         let delivery = Delivery { to: SubscriberId(2), message, qos, ids: Vec::new(), retain: false };
         let mut window = Window::default();
-        for id in (1..IDS).chain(2..9) {
+        for id in (1..ID_BLOCK_SIZE).chain(2..9) {
             assert_eq!(window.next_id(), id);
             window.push(id, delivery.clone());
             // Leave the first message in flight.
@@ -167,11 +167,11 @@ mod tests {
         }
         assert_eq!(window.len(), 1);
         for unix_ms in 0..3_000 {
-            window.begin_anew(unix_ms);
-            assert!(window.next_id() > IDS, "{unix_ms}");
+            window.switch_id_block(unix_ms);
+            assert!(window.next_id() > ID_BLOCK_SIZE, "{unix_ms}");
         }
         // Put more messages in flight than one block has IDs.
-        for count in 1..=3 * IDS {
+        for count in 1..=3 * ID_BLOCK_SIZE {
             assert_eq!(window.len(), usize::from(count));
             window.push(window.next_id(), delivery.clone());
         }

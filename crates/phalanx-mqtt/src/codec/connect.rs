@@ -78,11 +78,11 @@ pub(super) fn read(version: Version, reader: &mut Reader<'_>) -> Parsed<Connect>
 
 fn read_properties(connect: &mut Connect, reader: &mut Reader<'_>) -> Parsed<()> {
     let (mut session_expiry, mut receive_maximum, mut aliases) = (None, None, None);
-    let (mut wants_response, mut wants_problem, mut proof) = (None, None, None);
+    let (mut wants_response, mut wants_problem, mut authentication_data) = (None, None, None);
     properties::read(reader, |id, reader| match id {
         0x11 => once(&mut session_expiry, reader.u32()?),
         0x15 => once(&mut connect.authentication_method, reader.text()?.to_owned()),
-        0x16 => once(&mut proof, reader.binary()?),
+        0x16 => once(&mut authentication_data, reader.binary()?),
         0x17 => once(&mut wants_problem, reader.flag()?),
         0x19 => once(&mut wants_response, reader.flag()?),
         0x21 => once(&mut receive_maximum, reader.u16()?),
@@ -94,7 +94,7 @@ fn read_properties(connect: &mut Connect, reader: &mut Reader<'_>) -> Parsed<()>
     if receive_maximum == Some(0) || connect.maximum_packet_size == Some(0) {
         return forbidden("Receive Maximum or Maximum Packet Size is 0");
     }
-    if proof.is_some() && connect.authentication_method.is_none() {
+    if authentication_data.is_some() && connect.authentication_method.is_none() {
         return forbidden("CONNECT has Authentication Data but no Authentication Method");
     }
     connect.session_expiry = session_expiry.unwrap_or(0);
@@ -105,11 +105,11 @@ fn read_properties(connect: &mut Connect, reader: &mut Reader<'_>) -> Parsed<()>
 }
 
 fn read_will(version: Version, flags: u8, reader: &mut Reader<'_>) -> Parsed<Will> {
-    let (mut said, mut delay) = (MessageProperties::default(), None);
+    let (mut parsed, mut delay) = (MessageProperties::default(), None);
     if version == Version::V5 {
         properties::read(reader, |id, reader| match id {
             0x18 => once(&mut delay, reader.u32()?),
-            _ => said.take(id, reader),
+            _ => parsed.take(id, reader),
         })?;
     }
     let Some(qos) = qos(flags >> 3) else { return malformed("the Will QoS is 3") };
@@ -119,8 +119,8 @@ fn read_will(version: Version, flags: u8, reader: &mut Reader<'_>) -> Parsed<Wil
         qos,
         retain: flags & 0x20 != 0,
         delay: delay.unwrap_or(0),
-        expiry: said.expiry,
-        properties: said.finish(),
+        expiry: parsed.expiry,
+        properties: parsed.finish(),
     })
 }
 

@@ -22,14 +22,14 @@ pub const PACKET_BYTES_MAX: usize = MESSAGE_BYTES_MAX;
 const COPIED_BYTES_MAX: usize = 32 << 10;
 
 /// The smallest Maximum Packet Size at which a client is sent Reason Strings.
-const WORDS_BYTES_MIN: u32 = 256;
+const REASON_STRING_BYTES_MIN: u32 = 256;
 
 /// Decodes the packets that a client sends on one connection.
 #[derive(Debug, Default)]
 pub struct Decoder {
     version: Option<Version>,
     is_accepted: bool,
-    takes_text: bool,
+    allows_reason_string: bool,
     /// The topic of the client's last PUBLISH, cached to avoid parsing it again.
     last_topic: Option<TopicName>,
 }
@@ -53,8 +53,8 @@ impl Decoder {
     /// Returns [`Malformed`] if the client violated the protocol. The connection must then be closed.
     pub fn decode(&mut self, bytes: &mut BytesMut) -> Result<Option<Packet>, Malformed> {
         self.next(bytes).map_err(|Fault { reason, what }| {
-            let Self { version, is_accepted, takes_text, .. } = *self;
-            Malformed { reason, what, version, is_accepted, takes_text }
+            let Self { version, is_accepted, allows_reason_string, .. } = *self;
+            Malformed { reason, what, version, is_accepted, allows_reason_string }
         })
     }
 
@@ -89,7 +89,7 @@ impl Decoder {
             publish.payload = take_payload(bytes, total, length);
             return Ok(Some(Packet::Publish(publish)));
         }
-        let packet = other(version, first, &mut reader)?;
+        let packet = read_control_packet(version, first, &mut reader)?;
         if !reader.is_empty() {
             return malformed("the packet has trailing bytes");
         }
@@ -119,7 +119,8 @@ impl Decoder {
         if !reader.is_empty() {
             return malformed("the packet has trailing bytes");
         }
-        self.takes_text = connect.maximum_packet_size.is_none_or(|bytes| bytes >= WORDS_BYTES_MIN);
+        self.allows_reason_string =
+            connect.maximum_packet_size.is_none_or(|bytes| bytes >= REASON_STRING_BYTES_MIN);
         Ok(Packet::Connect(Box::new(connect)))
     }
 }
@@ -140,7 +141,7 @@ pub(super) fn take_payload(bytes: &mut BytesMut, total: usize, length: usize) ->
     packet.freeze()
 }
 
-fn other(version: Version, first: u8, reader: &mut Reader<'_>) -> Parsed<Packet> {
+fn read_control_packet(version: Version, first: u8, reader: &mut Reader<'_>) -> Parsed<Packet> {
     Ok(match first {
         0x40 => Packet::PubAck(ack(version, reader)?),
         0x50 => Packet::PubRec(ack(version, reader)?),

@@ -14,19 +14,19 @@ const BYTES_MAX: usize = MESSAGE_BYTES_MAX + (64 << 10);
 
 /// A packet received from the server.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum FromServer {
-    ConnAck(LetIn),
+pub(crate) enum ServerPacket {
+    ConnAck(ConnAckFields),
     Publish(Publish),
     Ack(AckKind, Ack),
     /// A SUBACK, with its packet ID and one reason code per filter.
     SubAck(u16, Vec<Reason>),
-    Pong,
+    PingResp,
     Disconnect(Reason),
 }
 
 /// The fields of a CONNACK that the client uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct LetIn {
+pub(crate) struct ConnAckFields {
     pub(crate) session_present: bool,
     pub(crate) reason: Reason,
     /// The server's Receive Maximum: how many unacknowledged QoS 1 and 2 messages it accepts.
@@ -39,11 +39,11 @@ pub(crate) struct LetIn {
 pub(crate) fn read(
     bytes: &mut BytesMut,
     last_topic: &mut Option<TopicName>,
-) -> Result<Option<FromServer>, &'static str> {
+) -> Result<Option<ServerPacket>, &'static str> {
     next(bytes, last_topic).map_err(|fault| fault.what)
 }
 
-fn next(bytes: &mut BytesMut, last_topic: &mut Option<TopicName>) -> Parsed<Option<FromServer>> {
+fn next(bytes: &mut BytesMut, last_topic: &mut Option<TopicName>) -> Parsed<Option<ServerPacket>> {
     let Some(&first) = bytes.first() else { return Ok(None) };
     let (length, head) = match reader::variable(bytes.get(1..).unwrap_or_default()) {
         Some(Some((length, digits))) => (length as usize, 1 + digits),
@@ -60,29 +60,29 @@ fn next(bytes: &mut BytesMut, last_topic: &mut Option<TopicName>) -> Parsed<Opti
         let mut message = publish::read(Version::V5, first, last_topic, &mut reader)?;
         let length = reader.len();
         message.payload = take_payload(bytes, total, length);
-        return Ok(Some(FromServer::Publish(message)));
+        return Ok(Some(ServerPacket::Publish(message)));
     }
-    let packet = other(first, &mut reader)?;
+    let packet = read_control_packet(first, &mut reader)?;
     bytes.advance(total);
     Ok(Some(packet))
 }
 
 /// Reads any packet other than PUBLISH. Trailing bytes, which a newer server may add, are ignored.
-fn other(first: u8, reader: &mut Reader<'_>) -> Parsed<FromServer> {
+fn read_control_packet(first: u8, reader: &mut Reader<'_>) -> Parsed<ServerPacket> {
     Ok(match first {
-        0x20 => FromServer::ConnAck(let_in(reader)?),
-        0x40 => FromServer::Ack(AckKind::PubAck, ack(reader)?),
-        0x50 => FromServer::Ack(AckKind::PubRec, ack(reader)?),
-        0x62 => FromServer::Ack(AckKind::PubRel, ack(reader)?),
-        0x70 => FromServer::Ack(AckKind::PubComp, ack(reader)?),
+        0x20 => ServerPacket::ConnAck(connack(reader)?),
+        0x40 => ServerPacket::Ack(AckKind::PubAck, ack(reader)?),
+        0x50 => ServerPacket::Ack(AckKind::PubRec, ack(reader)?),
+        0x62 => ServerPacket::Ack(AckKind::PubRel, ack(reader)?),
+        0x70 => ServerPacket::Ack(AckKind::PubComp, ack(reader)?),
         0x90 => {
             let id = reader.packet_id()?;
             properties::skip(reader)?;
             let reasons = reader.take(reader.len())?;
-            FromServer::SubAck(id, reasons.iter().copied().map(Reason).collect())
+            ServerPacket::SubAck(id, reasons.iter().copied().map(Reason).collect())
         }
-        0xD0 => FromServer::Pong,
-        0xE0 => FromServer::Disconnect(reason(reader)?),
+        0xD0 => ServerPacket::PingResp,
+        0xE0 => ServerPacket::Disconnect(reason(reader)?),
         _ => return forbidden("the packet type is unknown or may only be sent by clients"),
     })
 }
@@ -95,8 +95,8 @@ fn ack(reader: &mut Reader<'_>) -> Parsed<Ack> {
     Ok(Ack { id: reader.packet_id()?, reason: reason(reader)? })
 }
 
-fn let_in(reader: &mut Reader<'_>) -> Parsed<LetIn> {
-    let mut let_in = LetIn {
+fn connack(reader: &mut Reader<'_>) -> Parsed<ConnAckFields> {
+    let mut connack = ConnAckFields {
         session_present: reader.flag()?,
         reason: Reason(reader.u8()?),
         receive_maximum: u16::MAX,
@@ -104,8 +104,8 @@ fn let_in(reader: &mut Reader<'_>) -> Parsed<LetIn> {
     };
     properties::read(reader, |id, reader| {
         match id {
-            0x21 => let_in.receive_maximum = reader.u16()?,
-            0x27 => let_in.packet_bytes_max = reader.u32()? as usize,
+            0x21 => connack.receive_maximum = reader.u16()?,
+            0x27 => connack.packet_bytes_max = reader.u32()? as usize,
             0x11 => drop(reader.u32()?),
             0x13 | 0x22 => drop(reader.u16()?),
             0x24 | 0x25 | 0x28 | 0x29 | 0x2A => drop(reader.u8()?),
@@ -115,5 +115,5 @@ fn let_in(reader: &mut Reader<'_>) -> Parsed<LetIn> {
         }
         Ok(true)
     })?;
-    Ok(let_in)
+    Ok(connack)
 }

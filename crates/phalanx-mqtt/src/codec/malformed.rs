@@ -33,7 +33,7 @@ pub struct Malformed {
     pub what: &'static str,
     pub(super) version: Option<Version>,
     pub(super) is_accepted: bool,
-    pub(super) takes_text: bool,
+    pub(super) allows_reason_string: bool,
 }
 
 impl Malformed {
@@ -42,7 +42,7 @@ impl Malformed {
     #[must_use]
     pub fn last_words(&self) -> Bytes {
         let mut out = BytesMut::new();
-        let text = self.takes_text.then_some(self.what);
+        let text = self.allows_reason_string.then_some(self.what);
         match (self.version, self.is_accepted) {
             (Some(version), true) => reply::disconnect(&mut out, version, self.reason, text),
             (Some(version), false) => reply::refusal(&mut out, version, self.reason, text),

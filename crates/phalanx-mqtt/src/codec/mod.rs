@@ -24,9 +24,9 @@ pub use properties::USER_PROPERTIES_MAX;
 pub use reason::Reason;
 pub use subscribe::FILTERS_MAX;
 
-pub(crate) use from_server::{FromServer, LetIn, read as read_from_server};
+pub(crate) use from_server::{ConnAckFields, ServerPacket, read as read_from_server};
 pub(crate) use publish::{Outgoing, SHARED_BYTES_MIN, encode_publish};
 pub(crate) use reply::{
     AckKind, ConnAck, ack, connack, disconnect, ping_response, refusal, suback, unsuback,
 };
-pub(crate) use to_server::{Hello, connect, goodbye, ping, subscribe};
+pub(crate) use to_server::{ConnectFields, connect, encode_disconnect, ping, subscribe};

@@ -41,8 +41,8 @@ pub(super) fn skip(reader: &mut Reader<'_>) -> Parsed<()> {
 }
 
 /// Stores the value of a property, and fails if the property has already occurred in the packet.
-pub(super) fn once<T>(place: &mut Option<T>, value: T) -> Parsed<bool> {
-    if place.replace(value).is_some() { forbidden("a property occurs more than once") } else { Ok(true) }
+pub(super) fn once<T>(slot: &mut Option<T>, value: T) -> Parsed<bool> {
+    if slot.replace(value).is_some() { forbidden("a property occurs more than once") } else { Ok(true) }
 }
 
 pub(super) fn pair<'a>(reader: &mut Reader<'a>) -> Parsed<(&'a str, &'a str)> {

@@ -25,12 +25,12 @@ pub(super) fn read(
     }
     let name = reader.binary()?;
     let id = if qos == Qos::AtMostOnce { 0 } else { reader.packet_id()? };
-    let (mut said, mut alias) = (MessageProperties::default(), None);
+    let (mut message_properties, mut alias) = (MessageProperties::default(), None);
     if version == Version::V5 {
         properties::read(reader, |id, reader| match id {
             0x0B => forbidden("a PUBLISH from a client must not have a Subscription Identifier"),
             0x23 => once(&mut alias, reader.u16()?),
-            _ => said.take(id, reader),
+            _ => message_properties.take(id, reader),
         })?;
     }
     if alias == Some(0) {
@@ -53,8 +53,8 @@ pub(super) fn read(
         retain: flags & 1 != 0,
         topic,
         alias,
-        expiry: said.expiry,
-        properties: said.finish(),
+        expiry: message_properties.expiry,
+        properties: message_properties.finish(),
         payload: Bytes::new(),
     })
 }
@@ -88,9 +88,9 @@ pub(crate) fn encode_publish(
     publish: &Outgoing<'_>,
 ) -> bool {
     let Outgoing { message, qos, .. } = *publish;
-    let said = message.properties.as_deref();
+    let message_properties = message.properties.as_deref();
     let topic = if let Some((_, true)) = publish.alias { "" } else { message.topic.as_str() };
-    let properties = if version == Version::V5 { properties_len(said, publish) } else { 0 };
+    let properties = if version == Version::V5 { properties_len(message_properties, publish) } else { 0 };
     let section = if version == Version::V5 { variable_len(properties) + properties } else { 0 };
     let id = if qos == Qos::AtMostOnce { 0 } else { 2 };
     let length = 2 + topic.len() + id + section + message.payload.len();
@@ -109,7 +109,7 @@ pub(crate) fn encode_publish(
     if version == Version::V5 {
         put_variable(out, properties);
         if properties > 0 {
-            put_properties(out, said, publish);
+            put_properties(out, message_properties, publish);
         }
     }
     if is_shared {
@@ -120,20 +120,21 @@ pub(crate) fn encode_publish(
     true
 }
 
-fn properties_len(said: Option<&Properties>, publish: &Outgoing<'_>) -> usize {
+fn properties_len(message_properties: Option<&Properties>, publish: &Outgoing<'_>) -> usize {
     let ids = publish.subscriptions.iter().map(|id| 1 + variable_len(*id as usize)).sum::<usize>();
     let numbers = ids + publish.expiry.map_or(0, |_| 5) + publish.alias.map_or(0, |_| 3);
-    let Some(said) = said else { return numbers };
-    let user = said.user.iter().map(|(name, value)| 5 + name.len() + value.len()).sum::<usize>();
+    let Some(message_properties) = message_properties else { return numbers };
+    let user =
+        message_properties.user.iter().map(|(name, value)| 5 + name.len() + value.len()).sum::<usize>();
     numbers
         + user
-        + said.is_text.map_or(0, |_| 2)
-        + said.content_type.as_ref().map_or(0, |text| 3 + text.len())
-        + said.response_topic.as_ref().map_or(0, |topic| 3 + topic.as_str().len())
-        + said.correlation.as_ref().map_or(0, |bytes| 3 + bytes.len())
+        + message_properties.is_text.map_or(0, |_| 2)
+        + message_properties.content_type.as_ref().map_or(0, |text| 3 + text.len())
+        + message_properties.response_topic.as_ref().map_or(0, |topic| 3 + topic.as_str().len())
+        + message_properties.correlation.as_ref().map_or(0, |bytes| 3 + bytes.len())
 }
 
-fn put_properties(out: &mut BytesMut, said: Option<&Properties>, publish: &Outgoing<'_>) {
+fn put_properties(out: &mut BytesMut, message_properties: Option<&Properties>, publish: &Outgoing<'_>) {
     if let Some(seconds) = publish.expiry {
         out.put_u8(0x02);
         out.put_u32(seconds);
@@ -146,23 +147,23 @@ fn put_properties(out: &mut BytesMut, said: Option<&Properties>, publish: &Outgo
         out.put_u8(0x0B);
         put_variable(out, *id as usize);
     }
-    let Some(said) = said else { return };
-    if let Some(is_text) = said.is_text {
+    let Some(message_properties) = message_properties else { return };
+    if let Some(is_text) = message_properties.is_text {
         out.put_slice(&[0x01, u8::from(is_text)]);
     }
-    if let Some(text) = &said.content_type {
+    if let Some(text) = &message_properties.content_type {
         out.put_u8(0x03);
         put_text(out, text);
     }
-    if let Some(topic) = &said.response_topic {
+    if let Some(topic) = &message_properties.response_topic {
         out.put_u8(0x08);
         put_text(out, topic.as_str());
     }
-    if let Some(bytes) = &said.correlation {
+    if let Some(bytes) = &message_properties.correlation {
         out.put_u8(0x09);
         super::reply::put_binary(out, bytes);
     }
-    for (name, value) in &said.user {
+    for (name, value) in &message_properties.user {
         out.put_u8(0x26);
         put_text(out, name);
         put_text(out, value);

@@ -121,31 +121,31 @@ pub(crate) struct ConnAck {
     pub(crate) response_information: Option<String>,
 }
 
-pub(crate) fn connack(out: &mut BytesMut, version: Version, says: &ConnAck) {
+pub(crate) fn connack(out: &mut BytesMut, version: Version, fields: &ConnAck) {
     if version == Version::V311 {
-        out.put_slice(&[0x20, 2, u8::from(says.session_present), 0]);
+        out.put_slice(&[0x20, 2, u8::from(fields.session_present), 0]);
         return;
     }
     let mut section = BytesMut::new();
-    if let Some(seconds) = says.session_expiry {
+    if let Some(seconds) = fields.session_expiry {
         section.put_u8(0x11);
         section.put_u32(seconds);
     }
     section.put_u8(0x21);
-    section.put_u16(says.receive_maximum);
+    section.put_u16(fields.receive_maximum);
     section.put_u8(0x27);
-    section.put_u32(says.maximum_packet_size);
+    section.put_u32(fields.maximum_packet_size);
     section.put_u8(0x22);
-    section.put_u16(says.topic_alias_maximum);
-    if let Some(id) = &says.assigned_id {
+    section.put_u16(fields.topic_alias_maximum);
+    if let Some(id) = &fields.assigned_id {
         section.put_u8(0x12);
         put_text(&mut section, id);
     }
-    if let Some(seconds) = says.keep_alive {
+    if let Some(seconds) = fields.keep_alive {
         section.put_u8(0x13);
         section.put_u16(seconds);
     }
-    if let Some(text) = &says.response_information {
+    if let Some(text) = &fields.response_information {
         section.put_u8(0x1A);
         put_text(&mut section, text);
     }
@@ -153,7 +153,7 @@ pub(crate) fn connack(out: &mut BytesMut, version: Version, says: &ConnAck) {
     section.put_slice(&[0x2A, 1]);
     out.put_u8(0x20);
     put_variable(out, 2 + variable_len(section.len()) + section.len());
-    out.put_slice(&[u8::from(says.session_present), 0]);
+    out.put_slice(&[u8::from(fields.session_present), 0]);
     put_variable(out, section.len());
     out.put_slice(&section);
 }

@@ -27,7 +27,7 @@ pub(super) fn read(version: Version, reader: &mut Reader<'_>) -> Parsed<Subscrib
     }
     let mut filters = Vec::new();
     while !reader.is_empty() {
-        add(&mut filters, wanted(version, reader)?)?;
+        add(&mut filters, read_subscription(version, reader)?)?;
     }
     if filters.is_empty() {
         return forbidden("a SUBSCRIBE has no topic filter");
@@ -35,7 +35,7 @@ pub(super) fn read(version: Version, reader: &mut Reader<'_>) -> Parsed<Subscrib
     Ok(Subscribe { id, subscription_id, filters })
 }
 
-fn wanted(version: Version, reader: &mut Reader<'_>) -> Parsed<Wanted> {
+fn read_subscription(version: Version, reader: &mut Reader<'_>) -> Parsed<Wanted> {
     let (text, options) = (reader.text()?, reader.u8()?);
     let reserved = if version == Version::V5 { 0xC0 } else { 0xFC };
     let Some(qos) = qos(options).filter(|_| options & reserved == 0) else {

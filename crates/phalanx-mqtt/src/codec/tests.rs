@@ -19,7 +19,7 @@ fn packet(first: u8, body: &[u8]) -> BytesMut {
     out
 }
 
-fn connect_of(level: u8, flags: u8, rest: &[u8]) -> BytesMut {
+fn connect_packet(level: u8, flags: u8, rest: &[u8]) -> BytesMut {
     let mut body = BytesMut::new();
     put_text(&mut body, "MQTT");
     body.put_slice(&[level, flags, 0, 60]);
@@ -31,8 +31,8 @@ fn connect_of(level: u8, flags: u8, rest: &[u8]) -> BytesMut {
 fn decoder(version: Version) -> Decoder {
     let mut decoder = Decoder::new();
     let mut connect = match version {
-        Version::V311 => connect_of(4, 2, &[0, 1, b'a']),
-        Version::V5 => connect_of(5, 2, &[0, 0, 1, b'a']),
+        Version::V311 => connect_packet(4, 2, &[0, 1, b'a']),
+        Version::V5 => connect_packet(5, 2, &[0, 0, 1, b'a']),
     };
     assert!(matches!(decoder.decode(&mut connect), Ok(Some(Packet::Connect(_)))));
     decoder.accepted();
@@ -44,7 +44,7 @@ fn decode(version: Version, first: u8, body: &[u8]) -> Result<Option<Packet>, Re
 }
 
 #[test]
-fn a_connect_says_who_comes() {
+fn connect_fields_are_decoded() {
     let mut rest = BytesMut::new();
     rest.put_slice(&[5, 0x11, 0, 0, 0, 9]);
     put_text(&mut rest, "lamp");
@@ -53,7 +53,8 @@ fn a_connect_says_who_comes() {
     put_text(&mut rest, "bye");
     put_text(&mut rest, "me");
     put_text(&mut rest, "secret");
-    let Ok(Some(Packet::Connect(connect))) = Decoder::new().decode(&mut connect_of(5, 0xEC, &rest)) else {
+    let Ok(Some(Packet::Connect(connect))) = Decoder::new().decode(&mut connect_packet(5, 0xEC, &rest))
+    else {
         panic!("expected a CONNECT");
     };
     assert_eq!((connect.client_id.as_str(), connect.keep_alive, connect.session_expiry), ("lamp", 60, 9));
@@ -68,33 +69,33 @@ fn a_connect_says_who_comes() {
 
 #[test]
 fn only_version_5_allows_a_password_without_a_user_name() {
-    assert!(Decoder::new().decode(&mut connect_of(5, 0x42, &[0, 0, 1, b'a', 0, 1, b'p'])).is_ok());
-    let error = Decoder::new().decode(&mut connect_of(4, 0x42, &[0, 1, b'a', 0, 1, b'p'])).unwrap_err();
+    assert!(Decoder::new().decode(&mut connect_packet(5, 0x42, &[0, 0, 1, b'a', 0, 1, b'p'])).is_ok());
+    let error = Decoder::new().decode(&mut connect_packet(4, 0x42, &[0, 1, b'a', 0, 1, b'p'])).unwrap_err();
     assert_eq!(error.reason, Reason::MALFORMED);
 }
 
 #[test]
-fn other_versions_are_refused_in_their_words() {
+fn unsupported_versions_are_refused_in_a_format_they_understand() {
     let mut body = BytesMut::new();
     put_text(&mut body, "MQIsdp");
     body.put_slice(&[3, 2, 0, 60, 0, 1, b'a']);
     let error = Decoder::new().decode(&mut packet(0x10, &body)).unwrap_err();
     assert_eq!(*error.last_words(), [0x20, 2, 0, 1]);
-    let error = Decoder::new().decode(&mut connect_of(0x84, 2, &[0, 1, b'a'])).unwrap_err();
+    let error = Decoder::new().decode(&mut connect_packet(0x84, 2, &[0, 1, b'a'])).unwrap_err();
     assert_eq!(*error.last_words(), [0x20, 2, 0, 1], "a Mosquitto bridge");
-    let error = Decoder::new().decode(&mut connect_of(6, 2, &[0, 0, 0])).unwrap_err();
+    let error = Decoder::new().decode(&mut connect_packet(6, 2, &[0, 0, 0])).unwrap_err();
     assert_eq!(*error.last_words(), [0x20, 3, 0, 0x84, 0]);
 }
 
 #[test]
-fn the_first_packet_and_no_other_is_a_connect() {
+fn connect_must_be_the_first_packet_and_only_that() {
     let error = Decoder::new().decode(&mut packet(0xC0, &[])).unwrap_err();
     assert!(error.last_words().is_empty());
     assert_eq!(decode(Version::V5, 0x10, &[]), Err(Reason::PROTOCOL_ERROR));
 }
 
 #[test]
-fn a_size_counts_before_the_bytes_are_there() {
+fn size_limit_is_checked_before_the_body_arrives() {
     let mut claim = BytesMut::from([0x10, 0x80, 0x80, 0x04].as_slice());
     assert_eq!(Decoder::new().decode(&mut claim).unwrap_err().reason, Reason::PACKET_TOO_LARGE);
     let mut claim = BytesMut::from([0x30, 0xFF, 0xFF, 0x7F].as_slice());
@@ -106,7 +107,7 @@ fn a_size_counts_before_the_bytes_are_there() {
 }
 
 #[test]
-fn what_the_standard_forbids_is_refused_with_its_code() {
+fn protocol_violations_are_rejected_with_their_reason_codes() {
     for (version, first, body, reason) in [
         // Packet ids of 0.
         (Version::V311, 0x40, [0, 0].as_slice(), Reason::MALFORMED),
@@ -146,7 +147,7 @@ fn what_the_standard_forbids_is_refused_with_its_code() {
 }
 
 #[test]
-fn a_filter_that_is_not_served_is_told_so_alone() {
+fn invalid_filter_is_rejected_without_failing_the_packet() {
     let mut body = BytesMut::from([0, 1, 0].as_slice());
     for filter in ["a/#", "a#", "$share/g/a", "$share//a", "$share/+/a", "$share/g/", "$share/g", "$share"] {
         put_text(&mut body, filter);
@@ -162,7 +163,7 @@ fn a_filter_that_is_not_served_is_told_so_alone() {
 }
 
 #[test]
-fn a_group_does_not_spare_a_member_its_own_messages() {
+fn no_local_is_rejected_on_a_shared_subscription() {
     for (filter, reason) in [("a", None), ("$share/g/a", Some(Reason::PROTOCOL_ERROR))] {
         let mut body = BytesMut::from([0, 1, 0].as_slice());
         put_text(&mut body, filter);
@@ -172,7 +173,7 @@ fn a_group_does_not_spare_a_member_its_own_messages() {
 }
 
 #[test]
-fn a_packet_has_so_many_filters() {
+fn filters_per_packet_are_limited() {
     for (first, options) in [(0x82, [0].as_slice()), (0xA2, &[])] {
         for (count, reason) in [(FILTERS_MAX, None), (FILTERS_MAX + 1, Some(Reason::QUOTA_EXCEEDED))] {
             let filter = [&[0, 1, b'a'], options].concat();
@@ -183,10 +184,10 @@ fn a_packet_has_so_many_filters() {
 }
 
 /// Decodes a stream that arrives in `chunks`. Returns its packets and the error that ended it, if any.
-fn decode_all<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> (Vec<Packet>, Option<Malformed>) {
+fn decode_all<'a>(chunks: impl IntoIterator<Item = &'a [u8]>) -> (Vec<Packet>, Option<Malformed>) {
     let (mut decoder, mut read, mut packets) = (decoder(Version::V311), BytesMut::new(), Vec::new());
-    for piece in pieces {
-        read.put_slice(piece);
+    for chunk in chunks {
+        read.put_slice(chunk);
         loop {
             match decoder.decode(&mut read) {
                 Ok(Some(packet)) => packets.push(packet),
@@ -199,16 +200,16 @@ fn decode_all<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> (Vec<Packet>, O
 }
 
 #[test]
-fn a_payload_keeps_little_memory_beside_its_own() {
+fn payload_does_not_pin_much_extra_memory() {
     const READ: usize = 64 << 10;
     for length in [1, 10, 5_000, 32_768, 33_000, 50_000, 100_000, 900_000] {
         let mut body = BytesMut::from([0, 1, b'a'].as_slice());
         body.put_bytes(7, length);
         let sent = packet(0x30, &body).repeat(5);
         let (mut decoder, mut read, mut payloads) = (decoder(Version::V311), BytesMut::new(), Vec::new());
-        for piece in sent.chunks(READ) {
+        for chunk in sent.chunks(READ) {
             read.reserve(READ);
-            read.put_slice(piece);
+            read.put_slice(chunk);
             while let Some(packet) = decoder.decode(&mut read).unwrap() {
                 let Packet::Publish(publish) = packet else { panic!("expected a PUBLISH") };
                 payloads.push(publish.payload);
@@ -249,8 +250,8 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
     #[test]
-    fn a_message_comes_out_as_it_went_in_however_it_is_cut(
-        said in proptest::option::of(properties()),
+    fn publish_round_trips_at_any_split_point(
+        extra in proptest::option::of(properties()),
         payload in proptest::collection::vec(any::<u8>(), 0..300),
         (qos, retain, dup) in (0..3_u8, any::<bool>(), any::<bool>()),
         (id, expiry) in (1..=u16::MAX, any::<Option<u32>>()),
@@ -260,14 +261,14 @@ proptest! {
         let dup = dup && qos != Qos::AtMostOnce;
         let id = if qos == Qos::AtMostOnce { 0 } else { id };
         let mut message = Message::new(TopicName::new("a/b").unwrap(), payload);
-        message.properties = said.filter(|said| *said != Properties::default()).map(Arc::new);
+        message.properties = extra.filter(|extra| *extra != Properties::default()).map(Arc::new);
         let outgoing = Outgoing { message: &message, qos, retain, dup, id, subscriptions: &[], expiry, alias: None };
         let mut out = BytesMut::new();
         prop_assert!(encode_publish(&mut out, &mut None, Version::V5, usize::MAX, &outgoing));
-        let whole = out.len();
-        prop_assert!(!encode_publish(&mut BytesMut::new(), &mut None, Version::V5, whole - 1, &outgoing));
+        let packet_len = out.len();
+        prop_assert!(!encode_publish(&mut BytesMut::new(), &mut None, Version::V5, packet_len - 1, &outgoing));
 
-        let rest = out.split_off(cut.index(whole));
+        let rest = out.split_off(cut.index(packet_len));
         let mut decoder = decoder(Version::V5);
         prop_assert_eq!(decoder.decode(&mut out), Ok(None));
         out.unsplit(rest);
@@ -283,7 +284,7 @@ proptest! {
     }
 
     #[test]
-    fn random_bytes_are_refused_or_waited_for(
+    fn random_bytes_never_panic_the_decoder(
         first in any::<u8>(),
         body in proptest::collection::vec(prop_oneof![0..6_u8, any::<u8>()], 0..60),
         is_five in any::<bool>(),
@@ -291,11 +292,11 @@ proptest! {
         let version = if is_five { Version::V5 } else { Version::V311 };
         let _ = decode(version, first, &body);
         let _ = Decoder::new().decode(&mut BytesMut::from(body.as_slice()));
-        let _ = Decoder::new().decode(&mut connect_of(if is_five { 5 } else { 4 }, first, &body));
+        let _ = Decoder::new().decode(&mut connect_packet(if is_five { 5 } else { 4 }, first, &body));
     }
 
     #[test]
-    fn the_same_packets_come_out_however_the_bytes_are_cut(
+    fn decoding_is_independent_of_chunk_boundaries(
         sent in proptest::collection::vec(
             (prop_oneof![Just(0x30_u8), Just(0x32), Just(0xC0), any::<u8>()], proptest::collection::vec(0..4_u8, 0..9)),
             0..9,

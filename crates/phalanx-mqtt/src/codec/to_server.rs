@@ -8,7 +8,7 @@ use super::reply::{put_text, put_variable};
 
 /// The fields of the CONNECT that the client sends.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Hello<'a> {
+pub(crate) struct ConnectFields<'a> {
     pub(crate) id: &'a str,
     pub(crate) clean_start: bool,
     pub(crate) keep_alive: u16,
@@ -16,19 +16,19 @@ pub(crate) struct Hello<'a> {
     pub(crate) receive_maximum: u16,
 }
 
-pub(crate) fn connect(out: &mut BytesMut, hello: &Hello<'_>) {
+pub(crate) fn connect(out: &mut BytesMut, fields: &ConnectFields<'_>) {
     const SECTION: usize = 8;
     out.put_u8(0x10);
-    put_variable(out, 10 + 1 + SECTION + 2 + hello.id.len());
+    put_variable(out, 10 + 1 + SECTION + 2 + fields.id.len());
     put_text(out, "MQTT");
-    out.put_slice(&[5, u8::from(hello.clean_start) << 1]);
-    out.put_u16(hello.keep_alive);
+    out.put_slice(&[5, u8::from(fields.clean_start) << 1]);
+    out.put_u16(fields.keep_alive);
     put_variable(out, SECTION);
     out.put_u8(0x11);
-    out.put_u32(hello.session_expiry);
+    out.put_u32(fields.session_expiry);
     out.put_u8(0x21);
-    out.put_u16(hello.receive_maximum);
-    put_text(out, hello.id);
+    out.put_u16(fields.receive_maximum);
+    put_text(out, fields.id);
 }
 
 /// Encodes a SUBSCRIBE for `filter` with QoS 2, so that messages keep their published QoS. Retained messages
@@ -48,7 +48,7 @@ pub(crate) fn ping(out: &mut BytesMut) {
 
 /// Encodes a normal DISCONNECT. Unless `session_stays` is set, it also sets the Session Expiry Interval to 0,
 /// which ends the session.
-pub(crate) fn goodbye(out: &mut BytesMut, session_stays: bool) {
+pub(crate) fn encode_disconnect(out: &mut BytesMut, session_stays: bool) {
     if session_stays {
         out.put_slice(&[0xE0, 0]);
     } else {

@@ -7,8 +7,8 @@ use phalanx_mqtt::{
 };
 use phalanx_topics::{Qos, TopicName};
 
-use crate::kit::{Node, hello, lasting, message, numbered, old, wanted};
-use crate::packets::Seen;
+use crate::kit::{Node, connect_v311, message, numbered, persistent, transient, wanted};
+use crate::packets::ServerPacket;
 
 fn join(node: &mut Node, connect: Connect) -> ConnectionId {
     let connection = node.connect_as(connect, Identity::default());
@@ -23,55 +23,61 @@ fn set_rules(node: &mut Node, rules: &[(Action, &str)]) {
 }
 
 #[test]
-fn what_is_denied_is_told_with_its_code() {
+fn denied_operations_get_their_reason_codes() {
     let mut node = Node::new();
-    let client = join(&mut node, hello("a"));
+    let client = join(&mut node, transient("a"));
     let wrong = Wanted { filter: Err(Reason::FILTER_NOT_VALID), ..wanted("x", Qos::AtMostOnce) };
     let filters = ["clients/a/#", "clients/b/#", "x", "$SYS/#"].map(|filter| wanted(filter, Qos::AtMostOnce));
     let filters = filters.into_iter().chain([wrong]).collect();
     assert_eq!(node.subscribe(client, filters), [0, 0x87, 0x87, 0x87, 0x8F]);
     node.publish(client, numbered("x", "v", Qos::AtLeastOnce, 1));
     node.publish(client, numbered("x", "v", Qos::ExactlyOnce, 2));
-    assert_eq!(node.seen(client), [Seen::PubAck(1, 0x87), Seen::PubRec(2, 0x87)]);
-    let before = join(&mut node, old("b", true));
-    node.publish(before, numbered("x", "v", Qos::AtLeastOnce, 1));
-    assert_eq!(node.seen(before), [Seen::PubAck(1, 0)]);
-    assert_eq!(node.subscribe(before, vec![wanted("x", Qos::AtMostOnce)]), [0x80]);
+    assert_eq!(node.seen(client), [ServerPacket::PubAck(1, 0x87), ServerPacket::PubRec(2, 0x87)]);
+    let v311 = join(&mut node, connect_v311("b", true));
+    node.publish(v311, numbered("x", "v", Qos::AtLeastOnce, 1));
+    assert_eq!(node.seen(v311), [ServerPacket::PubAck(1, 0)]);
+    assert_eq!(node.subscribe(v311, vec![wanted("x", Qos::AtMostOnce)]), [0x80]);
 }
 
 #[test]
-fn a_will_needs_the_right_to_publish_it() {
+fn will_requires_permission_to_publish() {
     let mut node = Node::new();
     let topic = TopicName::new("x").unwrap();
     let (payload, qos) = ("v".into(), Qos::AtMostOnce);
     let will = Some(Will { topic, payload, qos, retain: false, delay: 0, expiry: None, properties: None });
-    let client = node.connect_as(Connect { will, ..hello("a") }, Identity::default());
-    assert!(matches!(node.seen(client)[..], [Seen::ConnAck { reason: 0x87, .. }]));
+    let client = node.connect_as(Connect { will, ..transient("a") }, Identity::default());
+    assert!(matches!(node.seen(client)[..], [ServerPacket::ConnAck { reason: 0x87, .. }]));
 }
 
 #[test]
-fn a_wide_filter_gets_only_what_is_allowed() {
+fn broad_filter_receives_only_permitted_topics() {
     let mut node = Node::new();
-    let publisher = node.join(hello("p"));
+    let publisher = node.join(transient("p"));
     for topic in ["clients/a/1", "clients/b/1", "x"] {
         node.publish(publisher, Publish { retain: true, ..message(topic, "old") });
     }
-    let client = join(&mut node, hello("a"));
+    let client = join(&mut node, transient("a"));
     assert_eq!(node.subscribe(client, vec![wanted("#", Qos::AtMostOnce)]), [0]);
-    assert_eq!(node.got(client).iter().map(|got| got.topic.as_str()).collect::<Vec<_>>(), ["clients/a/1"]);
+    assert_eq!(
+        node.messages(client).iter().map(|got| got.topic.as_str()).collect::<Vec<_>>(),
+        ["clients/a/1"]
+    );
     for topic in ["x", "clients/a/2", "clients/b/2"] {
         node.publish(publisher, message(topic, "new"));
     }
-    assert_eq!(node.got(client).iter().map(|got| got.topic.as_str()).collect::<Vec<_>>(), ["clients/a/2"]);
+    assert_eq!(
+        node.messages(client).iter().map(|got| got.topic.as_str()).collect::<Vec<_>>(),
+        ["clients/a/2"]
+    );
 }
 
 #[test]
-fn rules_that_change_hold_at_once() {
+fn rule_changes_take_effect_immediately() {
     let mut node = Node::new();
     set_rules(&mut node, &[(Action::Both, "x/#")]);
-    let publisher = node.join(hello("p"));
-    let (live, away) = (join(&mut node, hello("live")), join(&mut node, lasting("away")));
-    let stalled = join(&mut node, hello("stalled"));
+    let publisher = node.join(transient("p"));
+    let (live, away) = (join(&mut node, transient("live")), join(&mut node, persistent("away")));
+    let stalled = join(&mut node, transient("stalled"));
     for client in [live, away, stalled] {
         assert_eq!(node.subscribe(client, vec![wanted("x/#", Qos::AtLeastOnce)]), [1]);
     }
@@ -82,19 +88,19 @@ fn rules_that_change_hold_at_once() {
     for (id, topic) in [(1, "x/1"), (2, "x/2")] {
         node.publish(publisher, numbered(topic, "v", Qos::AtLeastOnce, id));
     }
-    assert_eq!(node.got(live).len(), 2);
+    assert_eq!(node.messages(live).len(), 2);
 
     set_rules(&mut node, &[(Action::Both, "x/2")]);
     node.resume(stalled);
-    let away = join(&mut node, lasting("away"));
+    let away = join(&mut node, persistent("away"));
     for client in [stalled, away] {
-        assert_eq!(node.got(client).iter().map(|got| got.topic.as_str()).collect::<Vec<_>>(), ["x/2"]);
+        assert_eq!(node.messages(client).iter().map(|got| got.topic.as_str()).collect::<Vec<_>>(), ["x/2"]);
     }
     node.publish(publisher, message("x/1", "v"));
     node.publish(live, message("x/3", "v"));
-    assert!(node.got(live).is_empty() && node.got(away).is_empty());
+    assert!(node.messages(live).is_empty() && node.messages(away).is_empty());
 
     set_rules(&mut node, &[(Action::Both, "#")]);
     node.publish(publisher, message("x/1", "v"));
-    assert_eq!(node.got(live).len(), 1);
+    assert_eq!(node.messages(live).len(), 1);
 }

@@ -8,7 +8,7 @@ use phalanx_topics::{Filter, Qos, TopicName};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
-use crate::kit::{Node, lasting, message, old};
+use crate::kit::{Node, connect_v311, message, persistent};
 
 fn qos() -> impl Strategy<Value = Qos> {
     prop_oneof![Just(Qos::AtMostOnce), Just(Qos::AtLeastOnce), Just(Qos::ExactlyOnce)]
@@ -84,7 +84,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 50, failure_persistence: None, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
     #[test]
-    fn nothing_that_clients_send_breaks_the_node(steps in proptest::collection::vec(step(), 0..120)) {
+    fn arbitrary_packets_never_break_the_node(steps in proptest::collection::vec(step(), 0..120)) {
         let mut node = Node::new();
         let mut last = 0;
         for step in steps {
@@ -93,14 +93,14 @@ proptest! {
             match step {
                 Step::Connect(id, is_old, clean, receive_maximum) => {
                     let id = format!("c{id}");
-                    let connect = if is_old { old(&id, clean) } else { Connect { clean_start: clean, ..lasting(&id) } };
+                    let connect = if is_old { connect_v311(&id, clean) } else { Connect { clean_start: clean, ..persistent(&id) } };
                     last = node.connect(Connect { receive_maximum, ..connect }).0;
                 }
                 Step::Send(back, packet) => node.send(of(back), packet),
                 Step::Lose(back) => node.lose(of(back)),
                 Step::Stall(back) => drop(node.stalled.insert(of(back))),
                 Step::Resume(back) => node.resume(of(back)),
-                Step::Pass(seconds) => node.pass(seconds),
+                Step::Pass(seconds) => node.advance_secs(seconds),
             }
             for info in node.clients.list(None, 10) {
                 prop_assert!(info.in_flight <= 32 && info.queued_bytes <= 4 << 20);
@@ -108,8 +108,8 @@ proptest! {
             }
         }
         // Every session must eventually expire.
-        node.pass(100_000_000);
-        node.pass(100_000_000);
+        node.advance_secs(100_000_000);
+        node.advance_secs(100_000_000);
         let status = node.clients.status();
         prop_assert_eq!((status.clients, status.connected), (0, 0));
         prop_assert_eq!(node.clients.poll_timeout(), None);

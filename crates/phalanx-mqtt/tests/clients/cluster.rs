@@ -9,26 +9,26 @@ use phalanx_mqtt::{Ack, ClientSettings, Connect, ConnectionId, Identity, Packet}
 use phalanx_topics::Answer;
 
 use crate::kit::{Node, ack, begin, boot};
-use crate::packets::{Got, Seen};
+use crate::packets::{ReceivedMessage, ServerPacket};
 
 /// A request or response in transit between two nodes.
-enum Flight {
-    OfTopics { from: usize, to: usize, body: Bytes },
-    OfClients { from: usize, to: usize, number: u64, body: Bytes },
-    TopicsAnswer { from: usize, to: usize, answer: Answer },
-    ClientsAnswer { to: usize, number: u64, answer: Answer },
+enum Envelope {
+    TopicsRequest { from: usize, to: usize, body: Bytes },
+    ClientsRequest { from: usize, to: usize, number: u64, body: Bytes },
+    TopicsResponse { from: usize, to: usize, answer: Answer },
+    ClientsResponse { to: usize, number: u64, answer: Answer },
 }
 
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Node>,
-    flights: Vec<Flight>,
+    in_transit: Vec<Envelope>,
     /// The session requests that a node has received but not responded to, each with its receiver, sender and
     /// the sender's request number.
-    asked: BTreeMap<u64, (usize, usize, u64)>,
-    questions: u64,
+    pending: BTreeMap<u64, (usize, usize, u64)>,
+    last_request: u64,
     down: BTreeSet<usize>,
     /// The node that is partitioned from all others, if any. It may still be running.
-    apart: Option<usize>,
+    partitioned: Option<usize>,
     /// The percentage of requests and responses that are lost.
     pub(crate) loss_percent: u64,
     random: u64,
@@ -42,10 +42,18 @@ impl Cluster {
     pub(crate) fn new(count: usize, seed: u64) -> Self {
         let now = begin();
         let nodes = (0..count).map(|at| Node::named(&name(at), now, ClientSettings::default())).collect();
-        let (flights, asked, down) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
-        let mut cluster =
-            Self { nodes, flights, asked, questions: 0, down, apart: None, loss_percent: 0, random: seed };
-        cluster.tell();
+        let (in_transit, pending, down) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
+        let mut cluster = Self {
+            nodes,
+            in_transit,
+            pending,
+            last_request: 0,
+            down,
+            partitioned: None,
+            loss_percent: 0,
+            random: seed,
+        };
+        cluster.update_membership();
         cluster.run(100);
         cluster
     }
@@ -57,7 +65,7 @@ impl Cluster {
     }
 
     /// Reports the current membership to every running node.
-    pub(crate) fn tell(&mut self) {
+    pub(crate) fn update_membership(&mut self) {
         let all: Vec<Boot> = (0..self.nodes.len()).map(|at| boot(&name(at))).collect();
         let live: Vec<Boot> = all
             .iter()
@@ -72,7 +80,7 @@ impl Cluster {
                 let other = live.iter().position(|it| it == boot);
                 let other: Option<usize> = other.map(|_| boot.node.as_str()[1..].parse().unwrap());
                 other.is_some_and(|other| {
-                    other == at || self.apart.is_none_or(|apart| apart != at && apart != other)
+                    other == at || self.partitioned.is_none_or(|apart| apart != at && apart != other)
                 })
             };
             let live: Vec<Boot> = all.iter().filter(|boot| is_seen(boot)).cloned().collect();
@@ -85,37 +93,37 @@ impl Cluster {
     }
 
     /// Partitions a node from the others, and updates the membership.
-    pub(crate) fn part(&mut self, at: usize) {
-        self.apart = Some(at);
-        self.tell();
+    pub(crate) fn partition(&mut self, at: usize) {
+        self.partitioned = Some(at);
+        self.update_membership();
     }
 
     /// Partitions a node from the others without updating the membership.
-    pub(crate) fn cut(&mut self, at: usize) {
-        self.apart = Some(at);
+    pub(crate) fn partition_silently(&mut self, at: usize) {
+        self.partitioned = Some(at);
     }
 
     /// Heals the partition, and updates the membership.
-    pub(crate) fn join(&mut self) {
-        self.apart = None;
-        self.tell();
+    pub(crate) fn heal(&mut self) {
+        self.partitioned = None;
+        self.update_membership();
     }
 
     fn reaches(&self, from: usize, to: usize) -> bool {
-        !self.down.contains(&to) && self.apart.is_none_or(|apart| from != apart && to != apart)
+        !self.down.contains(&to) && self.partitioned.is_none_or(|apart| from != apart && to != apart)
     }
 
     /// Kills a node, and updates the membership.
     pub(crate) fn kill(&mut self, at: usize) {
-        self.end(at);
-        self.tell();
+        self.kill_silently(at);
+        self.update_membership();
     }
 
     /// Kills a node. The others do not notice until [`update_membership`](Self::update_membership) is called.
-    pub(crate) fn end(&mut self, at: usize) {
+    pub(crate) fn kill_silently(&mut self, at: usize) {
         self.down.insert(at);
-        for (_, (_, to, number)) in self.asked.extract_if(.., |_, (asked, ..)| *asked == at) {
-            self.flights.push(Flight::ClientsAnswer { to, number, answer: Answer::Failed });
+        for (_, (_, to, number)) in self.pending.extract_if(.., |_, (pending, ..)| *pending == at) {
+            self.in_transit.push(Envelope::ClientsResponse { to, number, answer: Answer::Failed });
         }
     }
 
@@ -128,79 +136,82 @@ impl Cluster {
     fn step(&mut self) -> bool {
         for (at, node) in self.nodes.iter_mut().enumerate().filter(|(at, _)| !self.down.contains(at)) {
             node.pump();
-            while let Some(question) = node.exchange.poll_question(node.now) {
-                let to = question.to.as_str()[1..].parse().unwrap();
-                self.flights.push(Flight::OfTopics { from: at, to, body: question.body });
+            while let Some(request) = node.exchange.poll_question(node.now) {
+                let to = request.to.as_str()[1..].parse().unwrap();
+                self.in_transit.push(Envelope::TopicsRequest { from: at, to, body: request.body });
             }
-            while let Some(question) = node.clients.poll_question() {
-                let (to, number) = (question.to.as_str()[1..].parse().unwrap(), question.number);
-                self.flights.push(Flight::OfClients { from: at, to, number, body: question.body });
+            while let Some(request) = node.clients.poll_question() {
+                let (to, number) = (request.to.as_str()[1..].parse().unwrap(), request.number);
+                self.in_transit.push(Envelope::ClientsRequest { from: at, to, number, body: request.body });
             }
-            while let Some((question, reply)) = node.clients.poll_reply() {
-                let (_, to, number) = self.asked.remove(&question).unwrap();
-                self.flights.push(Flight::ClientsAnswer { to, number, answer: Answer::Reply(reply) });
+            while let Some((request, reply)) = node.clients.poll_reply() {
+                let (_, to, number) = self.pending.remove(&request).unwrap();
+                self.in_transit.push(Envelope::ClientsResponse { to, number, answer: Answer::Reply(reply) });
             }
         }
-        self.carry_shares();
-        if self.flights.is_empty() {
+        self.deliver_share_requests();
+        if self.in_transit.is_empty() {
             return false;
         }
-        let next = self.random(self.flights.len() as u64) as usize;
+        let next = self.random(self.in_transit.len() as u64) as usize;
         let (is_lost, is_answer_lost) =
             (self.random(100) < self.loss_percent, self.random(100) < self.loss_percent);
-        match self.flights.swap_remove(next) {
-            Flight::OfTopics { from, to, body } => {
-                let answer =
-                    if is_lost || !self.reaches(from, to) { None } else { self.ask_topics(to, &body) };
+        match self.in_transit.swap_remove(next) {
+            Envelope::TopicsRequest { from, to, body } => {
+                let answer = if is_lost || !self.reaches(from, to) {
+                    None
+                } else {
+                    self.handle_topics_request(to, &body)
+                };
                 let answer = answer.filter(|_| !is_answer_lost).map_or(Answer::Failed, Answer::Reply);
-                self.flights.push(Flight::TopicsAnswer { from: to, to: from, answer });
+                self.in_transit.push(Envelope::TopicsResponse { from: to, to: from, answer });
             }
-            Flight::OfClients { from, to, number, body } => {
+            Envelope::ClientsRequest { from, to, number, body } => {
                 let answer = Answer::Failed;
                 if is_lost || !self.reaches(from, to) {
-                    self.flights.push(Flight::ClientsAnswer { to: from, number, answer });
+                    self.in_transit.push(Envelope::ClientsResponse { to: from, number, answer });
                 } else {
-                    self.questions += 1;
-                    self.asked.insert(self.questions, (to, from, number));
+                    self.last_request += 1;
+                    self.pending.insert(self.last_request, (to, from, number));
                     let node = &mut self.nodes[to];
                     assert!(node.clients.handle_question(
                         node.now,
                         &mut node.exchange,
-                        self.questions,
+                        self.last_request,
                         &body
                     ));
                 }
             }
-            Flight::TopicsAnswer { from, to, answer } if !self.down.contains(&to) => {
+            Envelope::TopicsResponse { from, to, answer } if !self.down.contains(&to) => {
                 let node = &mut self.nodes[to];
                 node.exchange.handle_answer(node.now, &boot(&name(from)).node, &answer);
             }
-            Flight::ClientsAnswer { to, number, answer } if !self.down.contains(&to) => {
+            Envelope::ClientsResponse { to, number, answer } if !self.down.contains(&to) => {
                 let answer = if is_answer_lost { Answer::Failed } else { answer };
                 let node = &mut self.nodes[to];
                 node.clients.handle_answer(node.now, &mut node.exchange, number, &answer);
             }
-            Flight::TopicsAnswer { .. } | Flight::ClientsAnswer { .. } => {}
+            Envelope::TopicsResponse { .. } | Envelope::ClientsResponse { .. } => {}
         }
         true
     }
 
     /// Delivers all share group requests immediately.
-    fn carry_shares(&mut self) {
+    fn deliver_share_requests(&mut self) {
         for at in 0..self.nodes.len() {
             let now = self.nodes[at].now;
-            while let Some(question) = self.nodes[at].exchange.poll_share_question(now) {
-                let to: usize = question.to.as_str()[1..].parse().unwrap();
+            while let Some(request) = self.nodes[at].exchange.poll_share_question(now) {
+                let to: usize = request.to.as_str()[1..].parse().unwrap();
                 let other = self.reaches(at, to).then(|| &mut self.nodes[to]);
                 let answer =
-                    other.and_then(|node| node.exchange.handle_share_question(node.now, &question.body));
+                    other.and_then(|node| node.exchange.handle_share_question(node.now, &request.body));
                 let answer = answer.map_or(Answer::Failed, Answer::Reply);
-                self.nodes[at].exchange.handle_share_answer(now, &question.to, &answer);
+                self.nodes[at].exchange.handle_share_answer(now, &request.to, &answer);
             }
         }
     }
 
-    fn ask_topics(&mut self, at: usize, body: &Bytes) -> Option<Bytes> {
+    fn handle_topics_request(&mut self, at: usize, body: &Bytes) -> Option<Bytes> {
         let (node, mut deliveries) = (&mut self.nodes[at], Vec::new());
         let answer = node.exchange.handle_question(node.now, body, &mut deliveries)?;
         if let Some(sender) = node.exchange.last_sender().cloned() {
@@ -213,13 +224,13 @@ impl Cluster {
     pub(crate) fn run(&mut self, steps: usize) {
         for _ in 0..steps {
             if !self.step() {
-                self.pass(Duration::from_millis(10));
+                self.advance(Duration::from_millis(10));
             }
         }
     }
 
     /// Advances time on all nodes and runs the timers that are due.
-    pub(crate) fn pass(&mut self, time: Duration) {
+    pub(crate) fn advance(&mut self, time: Duration) {
         for node in &mut self.nodes {
             node.now.at += time;
             node.now.unix_ms += time.as_millis() as u64;
@@ -240,29 +251,29 @@ pub(crate) struct Device {
     connect: Connect,
     /// The Session Present flag of each accepted connection.
     pub(crate) sessions: Vec<bool>,
-    pub(crate) got: Vec<Got>,
+    pub(crate) received: Vec<ReceivedMessage>,
     /// The QoS 2 packet IDs for which no PUBREL has arrived yet.
-    known: BTreeSet<u16>,
+    unreleased: BTreeSet<u16>,
     pub(crate) codes: Vec<u8>,
     /// The number of SUBACKs received.
     pub(crate) granted: usize,
 }
 
 /// Returns the identity of all devices. A session can be resumed only by the same user, on any node.
-fn anna() -> Identity {
+fn test_user() -> Identity {
     Identity { user: Some("anna".to_owned()), is_open: true }
 }
 
 impl Device {
     pub(crate) fn new(cluster: &mut Cluster, at: usize, connect: Connect) -> Self {
-        let connection = cluster.nodes[at].connect_as(connect.clone(), anna());
-        let (sessions, got, known, codes) = (Vec::new(), Vec::new(), BTreeSet::new(), Vec::new());
-        Self { at, connection, connect, sessions, got, known, codes, granted: 0 }
+        let connection = cluster.nodes[at].connect_as(connect.clone(), test_user());
+        let (sessions, received, unreleased, codes) = (Vec::new(), Vec::new(), BTreeSet::new(), Vec::new());
+        Self { at, connection, connect, sessions, received, unreleased, codes, granted: 0 }
     }
 
-    pub(crate) fn go(&mut self, cluster: &mut Cluster, at: usize) {
+    pub(crate) fn reconnect(&mut self, cluster: &mut Cluster, at: usize) {
         self.read(cluster);
-        (self.at, self.connection) = (at, cluster.nodes[at].connect_as(self.connect.clone(), anna()));
+        (self.at, self.connection) = (at, cluster.nodes[at].connect_as(self.connect.clone(), test_user()));
     }
 
     pub(crate) fn send(&self, cluster: &mut Cluster, packet: Packet) {
@@ -280,18 +291,18 @@ impl Device {
                 return;
             }
             for seen in seen {
-                let answer = match seen {
-                    Seen::ConnAck { session, reason: 0, .. } => {
+                let response = match seen {
+                    ServerPacket::ConnAck { session, reason: 0, .. } => {
                         self.sessions.push(session);
                         if !session {
-                            self.known.clear();
+                            self.unreleased.clear();
                         }
                         None
                     }
-                    Seen::Publish(got) => {
+                    ServerPacket::Publish(got) => {
                         let (id, qos) = (got.id, got.qos);
-                        if qos < 2 || self.known.insert(id) {
-                            self.got.push(got);
+                        if qos < 2 || self.unreleased.insert(id) {
+                            self.received.push(got);
                         }
                         match qos {
                             0 => None,
@@ -299,22 +310,22 @@ impl Device {
                             _ => Some(Packet::PubRec(ack(id))),
                         }
                     }
-                    Seen::PubRel(id, _) => {
-                        self.known.remove(&id);
+                    ServerPacket::PubRel(id, _) => {
+                        self.unreleased.remove(&id);
                         Some(Packet::PubComp(Ack { id, ..ack(id) }))
                     }
-                    Seen::SubAck(..) => {
+                    ServerPacket::SubAck(..) => {
                         self.granted += 1;
                         None
                     }
-                    Seen::ConnAck { reason: code, .. } | Seen::Disconnect(code) => {
+                    ServerPacket::ConnAck { reason: code, .. } | ServerPacket::Disconnect(code) => {
                         self.codes.push(code);
                         None
                     }
                     _ => None,
                 };
-                if let Some(answer) = answer {
-                    self.send(cluster, answer);
+                if let Some(response) = response {
+                    self.send(cluster, response);
                 }
             }
         }

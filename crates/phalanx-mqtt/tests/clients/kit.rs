@@ -8,7 +8,7 @@ use phalanx_base::{Boot, Generation, NodeId};
 use phalanx_mqtt::*;
 use phalanx_topics::{Delivery, Exchange, Filter, Now, Qos, TopicName};
 
-use crate::packets::{Got, Seen, read};
+use crate::packets::{ReceivedMessage, ServerPacket, read};
 
 pub(crate) struct Node {
     pub(crate) now: Now,
@@ -17,8 +17,8 @@ pub(crate) struct Node {
     connections: u64,
     versions: BTreeMap<ConnectionId, Version>,
     unread: BTreeMap<ConnectionId, Vec<u8>>,
-    seen: BTreeMap<ConnectionId, Vec<Seen>>,
-    pub(crate) pieces: Vec<(ConnectionId, Bytes)>,
+    seen: BTreeMap<ConnectionId, Vec<ServerPacket>>,
+    pub(crate) chunks: Vec<(ConnectionId, Bytes)>,
     pub(crate) closed: BTreeSet<ConnectionId>,
     /// The connections whose writes do not complete, so that they get only one chunk.
     pub(crate) stalled: BTreeSet<ConnectionId>,
@@ -35,7 +35,7 @@ pub(crate) fn boot(name: &str) -> Boot {
 }
 
 /// Returns an MQTT 5 CONNECT with Clean Start and no session expiry.
-pub(crate) fn hello(id: &str) -> Connect {
+pub(crate) fn transient(id: &str) -> Connect {
     Connect {
         version: Version::V5,
         client_id: id.to_owned(),
@@ -54,14 +54,14 @@ pub(crate) fn hello(id: &str) -> Connect {
 }
 
 /// Returns an MQTT 5 CONNECT for a persistent session that expires after an hour.
-pub(crate) fn lasting(id: &str) -> Connect {
-    Connect { clean_start: false, session_expiry: 3_600, ..hello(id) }
+pub(crate) fn persistent(id: &str) -> Connect {
+    Connect { clean_start: false, session_expiry: 3_600, ..transient(id) }
 }
 
 /// Returns an MQTT 3.1.1 CONNECT.
-pub(crate) fn old(id: &str, clean_start: bool) -> Connect {
+pub(crate) fn connect_v311(id: &str, clean_start: bool) -> Connect {
     let session_expiry = if clean_start { 0 } else { u32::MAX };
-    Connect { version: Version::V311, clean_start, session_expiry, ..hello(id) }
+    Connect { version: Version::V311, clean_start, session_expiry, ..transient(id) }
 }
 
 pub(crate) fn message(topic: &str, payload: impl Into<Bytes>) -> Publish {
@@ -118,7 +118,7 @@ impl Node {
             versions: BTreeMap::new(),
             unread: BTreeMap::new(),
             seen: BTreeMap::new(),
-            pieces: Vec::new(),
+            chunks: Vec::new(),
             closed: BTreeSet::new(),
             stalled: BTreeSet::new(),
             others: Vec::new(),
@@ -150,7 +150,7 @@ impl Node {
     /// Consumes a successful CONNACK and returns its Session Present flag.
     pub(crate) fn take_connack(&mut self, connection: ConnectionId) -> bool {
         let seen = self.seen.get_mut(&connection).expect("the server has sent a packet");
-        let Seen::ConnAck { session, reason: 0, .. } = seen.remove(0) else {
+        let ServerPacket::ConnAck { session, reason: 0, .. } = seen.remove(0) else {
             panic!("expected a successful CONNACK")
         };
         session
@@ -167,10 +167,10 @@ impl Node {
     }
 
     /// Subscribes and returns the reason codes of the SUBACK.
-    pub(crate) fn subscribe(&mut self, who: ConnectionId, filters: Vec<Wanted>) -> Vec<u8> {
-        self.send(who, Packet::Subscribe(Subscribe { id: 9, subscription_id: None, filters }));
-        let seen = self.seen.get_mut(&who).expect("the server has sent a packet");
-        let Seen::SubAck(9, codes) = seen.remove(0) else { panic!("no SUBACK") };
+    pub(crate) fn subscribe(&mut self, connection: ConnectionId, filters: Vec<Wanted>) -> Vec<u8> {
+        self.send(connection, Packet::Subscribe(Subscribe { id: 9, subscription_id: None, filters }));
+        let seen = self.seen.get_mut(&connection).expect("the server has sent a packet");
+        let ServerPacket::SubAck(9, codes) = seen.remove(0) else { panic!("no SUBACK") };
         codes
     }
 
@@ -180,24 +180,24 @@ impl Node {
     }
 
     /// Advances time, running each timer at its deadline.
-    pub(crate) fn pass(&mut self, seconds: u64) {
+    pub(crate) fn advance_secs(&mut self, seconds: u64) {
         let end = self.now.at + Duration::from_secs(seconds);
         while let Some(at) = self.clients.poll_timeout().filter(|at| *at <= end) {
-            self.go_to(at);
+            self.set_time(at);
             self.clients.handle_timeout(self.now, &mut self.exchange);
         }
-        self.go_to(end);
+        self.set_time(end);
         self.pump();
     }
 
     /// Jumps ahead in time without running timers in between, as if the machine had been paused.
-    pub(crate) fn stand_still(&mut self, seconds: u64) {
-        self.go_to(self.now.at + Duration::from_secs(seconds));
+    pub(crate) fn pause_machine(&mut self, seconds: u64) {
+        self.set_time(self.now.at + Duration::from_secs(seconds));
         self.clients.handle_timeout(self.now, &mut self.exchange);
         self.pump();
     }
 
-    fn go_to(&mut self, at: Instant) {
+    fn set_time(&mut self, at: Instant) {
         let passed = at.saturating_duration_since(self.now.at);
         self.now.at += passed;
         self.now.unix_ms += passed.as_millis() as u64;
@@ -213,14 +213,14 @@ impl Node {
         }
         while let Some(output) = self.clients.poll_output(self.now, &mut self.exchange) {
             let (Output::Send(to, bytes) | Output::Close(to, bytes)) = &output else { continue };
-            let is_five = self.versions[to] == Version::V5;
+            let is_v5 = self.versions[to] == Version::V5;
             let unread = self.unread.entry(*to).or_default();
             unread.extend_from_slice(bytes);
-            self.seen.entry(*to).or_default().extend(read(unread, is_five));
+            self.seen.entry(*to).or_default().extend(read(unread, is_v5));
             if let Output::Close(..) = output {
                 self.closed.insert(*to);
             } else {
-                self.pieces.push((*to, bytes.clone()));
+                self.chunks.push((*to, bytes.clone()));
                 if !self.stalled.contains(to) {
                     self.clients.written(*to);
                 }
@@ -237,22 +237,24 @@ impl Node {
     }
 
     /// Returns the packets sent to a client since the last call.
-    pub(crate) fn seen(&mut self, connection: ConnectionId) -> Vec<Seen> {
+    pub(crate) fn seen(&mut self, connection: ConnectionId) -> Vec<ServerPacket> {
         self.seen.remove(&connection).unwrap_or_default()
     }
 
     /// Returns the messages sent to a client since the last call. Panics on any other packet.
-    pub(crate) fn got(&mut self, connection: ConnectionId) -> Vec<Got> {
+    pub(crate) fn messages(&mut self, connection: ConnectionId) -> Vec<ReceivedMessage> {
         let seen = self.seen(connection).into_iter();
-        seen.map(
-            |seen| {
-                if let Seen::Publish(got) = seen { got } else { panic!("expected a PUBLISH, got {seen:?}") }
-            },
-        )
+        seen.map(|seen| {
+            if let ServerPacket::Publish(messages) = seen {
+                messages
+            } else {
+                panic!("expected a PUBLISH, got {seen:?}")
+            }
+        })
         .collect()
     }
 
     pub(crate) fn texts(&mut self, connection: ConnectionId) -> Vec<String> {
-        self.got(connection).iter().map(Got::text).collect()
+        self.messages(connection).iter().map(ReceivedMessage::text).collect()
     }
 }

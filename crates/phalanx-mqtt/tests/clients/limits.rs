@@ -3,13 +3,13 @@
 use phalanx_mqtt::{ClientSettings, Connect, Packet, Reason, Unsubscribe};
 use phalanx_topics::{Filter, Qos};
 
-use crate::kit::{Node, ack, hello, lasting, message, numbered, wanted};
-use crate::packets::Seen;
+use crate::kit::{Node, ack, message, numbered, persistent, transient, wanted};
+use crate::packets::ServerPacket;
 
 #[test]
-fn the_oldest_go_when_a_queue_is_full() {
+fn oldest_messages_are_dropped_when_the_queue_is_full() {
     let mut node = Node::new();
-    let (publisher, reader) = (node.join(hello("p")), node.join(lasting("r")));
+    let (publisher, reader) = (node.join(transient("p")), node.join(persistent("r")));
     node.subscribe(reader, vec![wanted("x", Qos::AtLeastOnce)]);
     node.lose(reader);
     for index in 0..1_010 {
@@ -27,9 +27,10 @@ fn the_oldest_go_when_a_queue_is_full() {
 }
 
 #[test]
-fn a_slow_reader_harms_only_itself() {
+fn slow_reader_affects_only_itself() {
     let mut node = Node::new();
-    let (publisher, slow, quick) = (node.join(hello("p")), node.join(hello("s")), node.join(hello("q")));
+    let (publisher, slow, quick) =
+        (node.join(transient("p")), node.join(transient("s")), node.join(transient("q")));
     for reader in [slow, quick] {
         node.subscribe(reader, vec![wanted("x", Qos::AtMostOnce)]);
     }
@@ -37,36 +38,36 @@ fn a_slow_reader_harms_only_itself() {
     for index in 0..200_u8 {
         node.publish(publisher, message("x", vec![index; 50_000]));
     }
-    assert_eq!(node.got(quick).len(), 200);
+    assert_eq!(node.messages(quick).len(), 200);
     // One chunk is being written, and the newest messages are queued.
-    assert!(node.got(slow).is_empty());
+    assert!(node.messages(slow).is_empty());
     let info = node.clients.find("s").unwrap();
     assert!(info.queued_bytes <= 4 << 20 && info.queued + info.dropped as usize == 199);
     node.resume(slow);
-    let rest = node.got(slow);
+    let rest = node.messages(slow);
     assert_eq!((rest.len(), rest.last().unwrap().payload[0]), (info.queued + 1, 199));
 }
 
 #[test]
-fn a_large_payload_is_copied_for_no_client() {
+fn large_payload_is_not_copied_per_client() {
     let mut node = Node::new();
-    let publisher = node.join(hello("p"));
+    let publisher = node.join(transient("p"));
     for (index, qos) in [Qos::AtMostOnce, Qos::AtLeastOnce, Qos::ExactlyOnce].into_iter().enumerate() {
-        let reader = node.join(lasting(&format!("r{index}")));
+        let reader = node.join(persistent(&format!("r{index}")));
         node.subscribe(reader, vec![wanted("x", qos)]);
     }
-    node.pieces.clear();
+    node.chunks.clear();
     let publish = numbered("x", vec![0; 500_000], Qos::ExactlyOnce, 1);
     let begin = publish.payload.as_ptr();
     node.publish(publisher, publish);
-    assert_eq!(node.pieces.iter().filter(|(_, bytes)| bytes.as_ptr() == begin).count(), 3);
+    assert_eq!(node.chunks.iter().filter(|(_, bytes)| bytes.as_ptr() == begin).count(), 3);
 }
 
 #[test]
-fn a_connection_that_ends_within_a_message_ends_without_a_word() {
+fn no_disconnect_is_sent_in_the_middle_of_a_publish() {
     for is_within in [false, true] {
         let mut node = Node::new();
-        let reader = node.join(hello("r"));
+        let reader = node.join(transient("r"));
         node.subscribe(reader, vec![wanted("x", Qos::AtMostOnce)]);
         node.stalled.insert(reader);
         node.publish(reader, message("x", vec![0; 500_000]));
@@ -76,29 +77,29 @@ fn a_connection_that_ends_within_a_message_ends_without_a_word() {
         assert!(node.clients.kick(node.now, &mut node.exchange, "r"));
         node.pump();
         let last = node.seen(reader).pop();
-        assert_eq!(last, (!is_within).then_some(Seen::Disconnect(0x98)));
+        assert_eq!(last, (!is_within).then_some(ServerPacket::Disconnect(0x98)));
     }
 }
 
 #[test]
-fn a_piece_has_64_kib_or_one_message() {
+fn chunk_holds_64_kib_or_one_message() {
     let mut node = Node::new();
-    let (publisher, reader) = (node.join(hello("p")), node.join(hello("r")));
+    let (publisher, reader) = (node.join(transient("p")), node.join(transient("r")));
     node.subscribe(reader, vec![wanted("x", Qos::AtMostOnce)]);
     node.stalled.insert(reader);
     for bytes in [10, 20_000, 20_000, 20_000, 20_000, 500_000, 10] {
         node.publish(publisher, message("x", vec![0; bytes]));
     }
-    node.pieces.clear();
+    node.chunks.clear();
     node.resume(reader);
-    let pieces = node.pieces.iter().map(|(_, bytes)| bytes.len() / 1_000).collect::<Vec<_>>();
-    assert_eq!(pieces, [60, 20, 500, 0]);
+    let sizes = node.chunks.iter().map(|(_, bytes)| bytes.len() / 1_000).collect::<Vec<_>>();
+    assert_eq!(sizes, [60, 20, 500, 0]);
 }
 
 #[test]
-fn a_client_that_asks_and_does_not_read_is_closed() {
+fn client_that_never_reads_its_responses_is_disconnected() {
     let mut node = Node::new();
-    let client = node.join(hello("a"));
+    let client = node.join(transient("a"));
     node.stalled.insert(client);
     let unsubscribe = Unsubscribe { id: 1, filters: vec![Err(Reason::FILTER_NOT_VALID); 10_000] };
     while node.clients.find("a").is_some() {
@@ -110,26 +111,29 @@ fn a_client_that_asks_and_does_not_read_is_closed() {
 }
 
 #[test]
-fn a_client_has_so_many_subscriptions() {
+fn subscriptions_per_client_are_limited() {
     let mut settings = ClientSettings::default();
     settings.subscriptions_max = 2;
     let mut node = Node::with(settings);
-    let client = node.join(hello("a"));
+    let client = node.join(transient("a"));
     let filters = ["a", "b", "c", "a"].map(|filter| wanted(filter, Qos::AtMostOnce)).to_vec();
     assert_eq!(node.subscribe(client, filters), [0, 0, 0x97, 0]);
 }
 
 #[test]
-fn a_client_brings_so_many_shapes_that_no_other_one_has() {
+fn new_filter_shapes_per_client_are_limited() {
     let mut node = Node::new();
-    let (one, two) = (node.join(hello("a")), node.join(hello("b")));
-    let filter = |place| {
+    let (one, two) = (node.join(transient("a")), node.join(transient("b")));
+    let filter = |position| {
         let mut levels = ["x"; 9];
-        levels[place] = "+";
+        levels[position] = "+";
         levels.join("/")
     };
-    let subscribe = |node: &mut Node, who, places: &[usize]| {
-        node.subscribe(who, places.iter().map(|place| wanted(&filter(*place), Qos::AtMostOnce)).collect())
+    let subscribe = |node: &mut Node, client, positions: &[usize]| {
+        node.subscribe(
+            client,
+            positions.iter().map(|position| wanted(&filter(*position), Qos::AtMostOnce)).collect(),
+        )
     };
     assert_eq!(subscribe(&mut node, one, &[0, 1, 2, 3, 4, 5, 6, 7, 8, 0]), [0, 0, 0, 0, 0, 0, 0, 0, 0x97, 0]);
     // Shapes that another client uses, and filters without `+`, do not count.
@@ -146,24 +150,24 @@ fn a_client_brings_so_many_shapes_that_no_other_one_has() {
 }
 
 #[test]
-fn a_client_keeps_to_the_window() {
+fn exceeding_receive_maximum_disconnects_the_client() {
     let mut node = Node::new();
-    let client = node.join(hello("a"));
+    let client = node.join(transient("a"));
     for id in 1..=32 {
         node.publish(client, numbered("x", "v", Qos::ExactlyOnce, id));
     }
     assert_eq!(node.seen(client).len(), 32);
     // A PUBREL for an unknown packet ID does not free a slot.
     node.send(client, Packet::PubRel(ack(99)));
-    assert_eq!(node.seen(client), [Seen::PubComp(99, 0x92)]);
+    assert_eq!(node.seen(client), [ServerPacket::PubComp(99, 0x92)]);
     node.publish(client, numbered("x", "v", Qos::AtLeastOnce, 33));
-    assert_eq!(node.seen(client), [Seen::Disconnect(0x93)]);
+    assert_eq!(node.seen(client), [ServerPacket::Disconnect(0x93)]);
 }
 
 #[test]
-fn a_packet_id_is_used_for_one_thing() {
+fn packet_id_in_use_is_rejected() {
     let mut node = Node::new();
-    let client = node.join(hello("a"));
+    let client = node.join(transient("a"));
     node.publish(client, numbered("x", "v", Qos::ExactlyOnce, 9));
     node.seen(client);
     node.send(client, Packet::PingReq);
@@ -172,16 +176,16 @@ fn a_packet_id_is_used_for_one_thing() {
 }
 
 #[test]
-fn a_client_gets_no_packet_that_it_does_not_take() {
+fn messages_over_the_maximum_packet_size_are_dropped() {
     let mut node = Node::new();
-    let reader = node.join(Connect { maximum_packet_size: Some(100), ..hello("r") });
+    let reader = node.join(Connect { maximum_packet_size: Some(100), ..transient("r") });
     node.subscribe(reader, vec![wanted("x", Qos::AtLeastOnce)]);
     for (id, bytes) in [(1, 100), (2, 20)] {
         node.publish(reader, message("x", vec![0; bytes]));
         node.publish(reader, numbered("x", vec![0; bytes], Qos::AtLeastOnce, id));
     }
     let sizes = node.seen(reader).into_iter().filter_map(|seen| match seen {
-        Seen::Publish(got) => Some(got.payload.len()),
+        ServerPacket::Publish(got) => Some(got.payload.len()),
         _ => None,
     });
     assert_eq!(sizes.collect::<Vec<_>>(), [20, 20]);

@@ -3,17 +3,17 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod access;
+mod acknowledgements;
 mod chaos;
 mod cluster;
 mod delivery;
-mod dying;
+mod failover;
 mod kit;
 mod limits;
-mod moving;
+mod migration;
 mod packets;
-mod resuming;
+mod resumption;
 mod retained;
 mod sessions;
-mod settling;
 mod shares;
 mod wills;

@@ -2,32 +2,32 @@
 
 /// A decoded packet from the server.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Seen {
-    ConnAck { session: bool, reason: u8, says: Vec<(u8, Vec<u8>)> },
-    Publish(Got),
+pub(crate) enum ServerPacket {
+    ConnAck { session: bool, reason: u8, properties: Vec<(u8, Vec<u8>)> },
+    Publish(ReceivedMessage),
     PubAck(u16, u8),
     PubRec(u16, u8),
     PubRel(u16, u8),
     PubComp(u16, u8),
     SubAck(u16, Vec<u8>),
     UnsubAck(u16, Vec<u8>),
-    Pong,
+    PingResp,
     Disconnect(u8),
 }
 
 /// A decoded PUBLISH from the server.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Got {
+pub(crate) struct ReceivedMessage {
     pub(crate) topic: String,
     pub(crate) payload: Vec<u8>,
     pub(crate) qos: u8,
     pub(crate) id: u16,
     pub(crate) dup: bool,
     pub(crate) retain: bool,
-    pub(crate) says: Vec<(u8, Vec<u8>)>,
+    pub(crate) properties: Vec<(u8, Vec<u8>)>,
 }
 
-impl Got {
+impl ReceivedMessage {
     pub(crate) fn text(&self) -> String {
         String::from_utf8(self.payload.clone()).unwrap()
     }
@@ -81,7 +81,7 @@ fn properties(bytes: &mut &[u8]) -> Vec<(u8, Vec<u8>)> {
 }
 
 /// Returns whether `bytes` starts with a complete packet.
-fn is_whole(mut bytes: &[u8]) -> bool {
+fn is_complete(mut bytes: &[u8]) -> bool {
     !bytes.is_empty() && {
         take(&mut bytes, 1);
         number(&mut bytes) <= bytes.len()
@@ -90,9 +90,9 @@ fn is_whole(mut bytes: &[u8]) -> bool {
 
 /// Removes and decodes the complete packets at the front of `unread`. Assumes that a Remaining Length is
 /// never split.
-pub(crate) fn read(unread: &mut Vec<u8>, is_five: bool) -> Vec<Seen> {
+pub(crate) fn read(unread: &mut Vec<u8>, is_v5: bool) -> Vec<ServerPacket> {
     let (mut seen, mut bytes) = (Vec::new(), &unread[..]);
-    while is_whole(bytes) {
+    while is_complete(bytes) {
         let first = take(&mut bytes, 1)[0];
         let length = number(&mut bytes);
         let mut body = take(&mut bytes, length);
@@ -101,28 +101,44 @@ pub(crate) fn read(unread: &mut Vec<u8>, is_five: bool) -> Vec<Seen> {
         seen.push(match first >> 4 {
             2 => {
                 let (session, reason) = (take(body, 1)[0] == 1, take(body, 1)[0]);
-                Seen::ConnAck { session, reason, says: if is_five { properties(body) } else { Vec::new() } }
+                ServerPacket::ConnAck {
+                    session,
+                    reason,
+                    properties: if is_v5 { properties(body) } else { Vec::new() },
+                }
             }
             3 => {
                 let (qos, topic) = (first >> 1 & 3, String::from_utf8(text(body)).unwrap());
                 let id = if qos > 0 { short(body) } else { 0 };
-                let says = if is_five { properties(body) } else { Vec::new() };
+                let props = if is_v5 { properties(body) } else { Vec::new() };
                 let (dup, retain) = (first & 8 != 0, first & 1 != 0);
-                Seen::Publish(Got { topic, payload: body.to_vec(), qos, id, dup, retain, says })
+                ServerPacket::Publish(ReceivedMessage {
+                    topic,
+                    payload: body.to_vec(),
+                    qos,
+                    id,
+                    dup,
+                    retain,
+                    properties: props,
+                })
             }
-            4 => ack(body).into_seen(Seen::PubAck),
-            5 => ack(body).into_seen(Seen::PubRec),
-            6 => ack(body).into_seen(Seen::PubRel),
-            7 => ack(body).into_seen(Seen::PubComp),
+            4 => ack(body).into_packet(ServerPacket::PubAck),
+            5 => ack(body).into_packet(ServerPacket::PubRec),
+            6 => ack(body).into_packet(ServerPacket::PubRel),
+            7 => ack(body).into_packet(ServerPacket::PubComp),
             kind @ (9 | 11) => {
                 let id = short(body);
-                if is_five {
+                if is_v5 {
                     assert_eq!(properties(body), []);
                 }
-                if kind == 9 { Seen::SubAck(id, body.to_vec()) } else { Seen::UnsubAck(id, body.to_vec()) }
+                if kind == 9 {
+                    ServerPacket::SubAck(id, body.to_vec())
+                } else {
+                    ServerPacket::UnsubAck(id, body.to_vec())
+                }
             }
-            13 => Seen::Pong,
-            14 => Seen::Disconnect(take(body, 1)[0]),
+            13 => ServerPacket::PingResp,
+            14 => ServerPacket::Disconnect(take(body, 1)[0]),
             _ => panic!("a server does not send {first:#x}"),
         });
     }
@@ -130,12 +146,12 @@ pub(crate) fn read(unread: &mut Vec<u8>, is_five: bool) -> Vec<Seen> {
     seen
 }
 
-trait IntoSeen {
-    fn into_seen(self, make: impl FnOnce(u16, u8) -> Seen) -> Seen;
+trait IntoPacket {
+    fn into_packet(self, make: impl FnOnce(u16, u8) -> ServerPacket) -> ServerPacket;
 }
 
-impl IntoSeen for (u16, u8) {
-    fn into_seen(self, make: impl FnOnce(u16, u8) -> Seen) -> Seen {
+impl IntoPacket for (u16, u8) {
+    fn into_packet(self, make: impl FnOnce(u16, u8) -> ServerPacket) -> ServerPacket {
         make(self.0, self.1)
     }
 }

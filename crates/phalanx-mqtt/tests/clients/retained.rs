@@ -3,24 +3,24 @@
 use phalanx_mqtt::{Connect, Packet, Publish, RetainHandling, Unsubscribe, Wanted};
 use phalanx_topics::{Answer, Filter, Qos};
 
-use crate::kit::{Node, ack, boot, hello, lasting, message, numbered, wanted};
-use crate::packets::Seen;
+use crate::kit::{Node, ack, boot, message, numbered, persistent, transient, wanted};
+use crate::packets::ServerPacket;
 
 fn retain(publish: Publish) -> Publish {
     Publish { retain: true, ..publish }
 }
 
 #[test]
-fn subscribers_say_when_they_want_what_is_retained() {
+fn retain_handling_decides_when_retained_messages_are_sent() {
     let mut node = Node::new();
-    let client = node.join(hello("a"));
+    let client = node.join(transient("a"));
     node.publish(client, retain(message("x", "last")));
     for (retain_handling, first, second) in
         [(RetainHandling::Always, 1, 1), (RetainHandling::WhenNew, 1, 0), (RetainHandling::Never, 0, 0)]
     {
         for count in [first, second] {
             node.subscribe(client, vec![Wanted { retain_handling, ..wanted("x", Qos::AtMostOnce) }]);
-            let got = node.got(client);
+            let got = node.messages(client);
             assert_eq!(got.len(), count, "{retain_handling:?}");
             assert!(got.iter().all(|got| got.retain && got.text() == "last"));
         }
@@ -31,44 +31,44 @@ fn subscribers_say_when_they_want_what_is_retained() {
 }
 
 #[test]
-fn an_empty_message_ends_what_is_retained() {
+fn empty_payload_clears_the_retained_message() {
     let mut node = Node::new();
-    let client = node.join(hello("a"));
+    let client = node.join(transient("a"));
     node.publish(client, retain(message("x", "last")));
     node.publish(client, retain(message("x", "")));
     node.subscribe(client, vec![wanted("#", Qos::AtMostOnce)]);
-    assert!(node.got(client).is_empty());
+    assert!(node.messages(client).is_empty());
 }
 
 #[test]
-fn a_mark_is_kept_where_the_subscriber_wants_it() {
+fn retain_as_published_keeps_the_retain_flag() {
     let mut node = Node::new();
-    let (one, two) = (node.join(hello("a")), node.join(hello("b")));
+    let (one, two) = (node.join(transient("a")), node.join(transient("b")));
     node.subscribe(one, vec![wanted("x", Qos::AtMostOnce)]);
     node.subscribe(two, vec![Wanted { retain_as_published: true, ..wanted("x", Qos::AtMostOnce) }]);
     node.publish(one, retain(message("x", "1")));
-    assert_eq!((node.got(one)[0].retain, node.got(two)[0].retain), (false, true));
+    assert_eq!((node.messages(one)[0].retain, node.messages(two)[0].retain), (false, true));
 }
 
 #[test]
-fn a_long_list_goes_out_at_the_pace_of_the_window_and_outlives_the_connection() {
+fn retained_backlog_respects_the_window_and_survives_a_reconnect() {
     let mut node = Node::new();
-    let publisher = node.join(hello("p"));
+    let publisher = node.join(transient("p"));
     for index in 0..100 {
         let id = index + 1;
         node.publish(publisher, retain(numbered(&format!("x/{index:03}"), "v", Qos::AtLeastOnce, id)));
     }
-    let mut reader = node.join(Connect { receive_maximum: 10, ..lasting("r") });
+    let mut reader = node.join(Connect { receive_maximum: 10, ..persistent("r") });
     node.subscribe(reader, vec![wanted("x/#", Qos::AtLeastOnce)]);
     let mut topics = Vec::new();
     while topics.len() < 100 {
-        let got = node.got(reader);
+        let got = node.messages(reader);
         assert!((1..=10).contains(&got.len()));
         if topics.len() == 50 {
             // Unacknowledged messages are resent.
             node.lose(reader);
-            reader = node.join(Connect { receive_maximum: 10, ..lasting("r") });
-            let again = node.got(reader);
+            reader = node.join(Connect { receive_maximum: 10, ..persistent("r") });
+            let again = node.messages(reader);
             assert!(again.iter().zip(&got).all(|(again, got)| again.dup && again.topic == got.topic));
         }
         for got in got {
@@ -78,19 +78,19 @@ fn a_long_list_goes_out_at_the_pace_of_the_window_and_outlives_the_connection() 
         node.pump();
     }
     assert_eq!(topics, (0..100).map(|index| format!("x/{index:03}")).collect::<Vec<_>>());
-    assert!(node.got(reader).is_empty());
+    assert!(node.messages(reader).is_empty());
 }
 
 #[test]
-fn a_client_that_comes_before_its_node_knows_what_is_retained_gets_it_later() {
+fn subscriber_gets_retained_messages_after_the_initial_sync() {
     let mut node = Node::new();
-    let client = node.join(hello("a"));
+    let client = node.join(transient("a"));
     node.publish(client, retain(message("x", "last")));
     // Add a live peer that never sends its retained messages.
     let known = ["one", "two"].map(boot);
     node.exchange.handle_peers(node.now, &known, &known.clone().map(|boot| boot.node));
-    while let Some(question) = node.exchange.poll_question(node.now) {
-        node.exchange.handle_answer(node.now, &question.to, &Answer::NotSupported);
+    while let Some(request) = node.exchange.poll_question(node.now) {
+        node.exchange.handle_answer(node.now, &request.to, &Answer::NotSupported);
     }
     assert!(!node.exchange.knows_retained());
     node.subscribe(client, vec![wanted("#", Qos::AtMostOnce)]);
@@ -98,7 +98,7 @@ fn a_client_that_comes_before_its_node_knows_what_is_retained_gets_it_later() {
     assert_eq!(node.texts(client), ["now"]);
     // The initial sync times out.
     for _ in 0..11 {
-        node.pass(1);
+        node.advance_secs(1);
         node.exchange.handle_timeout(node.now);
     }
     node.pump();
@@ -106,19 +106,19 @@ fn a_client_that_comes_before_its_node_knows_what_is_retained_gets_it_later() {
 }
 
 #[test]
-fn a_filter_that_looks_at_all_topics_holds_up_no_other_client() {
+fn long_retained_scan_does_not_block_other_clients() {
     let mut node = Node::new();
-    let (searcher, other) = (node.join(hello("a")), node.join(hello("b")));
+    let (searcher, other) = (node.join(transient("a")), node.join(transient("b")));
     for index in 0..5_000 {
         node.publish(other, retain(message(&format!("x/{index:04}/y"), "v")));
     }
     node.publish(other, retain(message("x/last/z", "found")));
     node.subscribe(searcher, vec![wanted("+/+/z", Qos::AtMostOnce)]);
-    assert!(node.got(searcher).is_empty(), "the scan yields to other clients");
+    assert!(node.messages(searcher).is_empty(), "the scan yields to other clients");
     let mut turns = 0;
     while node.clients.poll_timeout() <= Some(node.now.at) {
         node.send(other, Packet::PingReq);
-        assert_eq!(node.seen(other), [Seen::Pong]);
+        assert_eq!(node.seen(other), [ServerPacket::PingResp]);
         turns += 1;
     }
     assert_eq!(node.texts(searcher), ["found"]);

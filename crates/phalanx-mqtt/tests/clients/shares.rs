@@ -7,8 +7,8 @@ use phalanx_mqtt::{
 use phalanx_topics::{Filter, Qos};
 
 use crate::cluster::{Cluster, Device};
-use crate::kit::{Node, ack, hello, lasting, message, numbered, old, wanted};
-use crate::packets::Seen;
+use crate::kit::{Node, ack, connect_v311, message, numbered, persistent, transient, wanted};
+use crate::packets::ServerPacket;
 
 const GROUP: &str = "$share/workers/plant/+";
 
@@ -30,9 +30,12 @@ fn publish(node: &mut Node, from: ConnectionId, qos: Qos, payloads: impl IntoIte
 #[test]
 fn each_message_goes_to_one_member_of_each_group() {
     let mut node = Node::new();
-    let members =
-        [join(&mut node, hello("a")), join(&mut node, lasting("b")), join(&mut node, old("c", true))];
-    let other = node.join(hello("d"));
+    let members = [
+        join(&mut node, transient("a")),
+        join(&mut node, persistent("b")),
+        join(&mut node, connect_v311("c", true)),
+    ];
+    let other = node.join(transient("d"));
     let filters = ["$share/others/plant/#", "plant/7"].map(|filter| wanted(filter, Qos::AtMostOnce));
     assert_eq!(node.subscribe(other, filters.into()), [0, 0]);
     for payload in 0..9 {
@@ -50,27 +53,27 @@ fn each_message_goes_to_one_member_of_each_group() {
 }
 
 #[test]
-fn a_member_gets_the_number_of_its_subscription_and_nothing_that_is_retained() {
+fn member_gets_its_subscription_identifier_but_no_retained_messages() {
     let mut node = Node::new();
-    let client = node.join(hello("a"));
+    let client = node.join(transient("a"));
     node.publish(client, Publish { retain: true, ..message("plant/7", "old") });
     let filters = vec![wanted(GROUP, Qos::AtMostOnce)];
     node.send(client, Packet::Subscribe(Subscribe { id: 1, subscription_id: Some(77), filters }));
-    assert_eq!(node.seen(client), [Seen::SubAck(1, vec![0])]);
+    assert_eq!(node.seen(client), [ServerPacket::SubAck(1, vec![0])]);
     node.publish(client, message("plant/7", "new"));
-    let got = node.got(client);
+    let got = node.messages(client);
     assert_eq!((got.len(), got[0].text().as_str()), (1, "new"));
-    assert_eq!(got[0].says, [(0x0B, 77_u32.to_be_bytes().to_vec())]);
+    assert_eq!(got[0].properties, [(0x0B, 77_u32.to_be_bytes().to_vec())]);
 }
 
 #[test]
-fn a_member_with_a_full_window_gets_nothing_while_another_has_room() {
+fn member_with_a_full_window_is_skipped() {
     let mut node = Node::new();
-    let slow = join(&mut node, Connect { receive_maximum: 2, ..hello("a") });
-    let quick = join(&mut node, hello("b"));
-    let publisher = node.join(hello("p"));
+    let slow = join(&mut node, Connect { receive_maximum: 2, ..transient("a") });
+    let quick = join(&mut node, transient("b"));
+    let publisher = node.join(transient("p"));
     publish(&mut node, publisher, Qos::AtLeastOnce, 1..=10);
-    assert_eq!((node.got(slow).len(), node.texts(quick).len()), (2, 8));
+    assert_eq!((node.messages(slow).len(), node.texts(quick).len()), (2, 8));
     publish(&mut node, publisher, Qos::AtLeastOnce, 11..=40);
     assert_eq!(node.texts(quick).len(), 24, "the second member's window is full too");
     node.send(slow, Packet::PubAck(ack(1)));
@@ -78,12 +81,12 @@ fn a_member_with_a_full_window_gets_nothing_while_another_has_room() {
 }
 
 #[test]
-fn a_client_that_does_not_read_holds_up_no_group() {
+fn stalled_member_does_not_block_its_group() {
     let mut node = Node::new();
-    let stuck = join(&mut node, hello("a"));
-    let reads = join(&mut node, hello("b"));
+    let stuck = join(&mut node, transient("a"));
+    let reads = join(&mut node, transient("b"));
     node.stalled.insert(stuck);
-    let publisher = node.join(hello("p"));
+    let publisher = node.join(transient("p"));
     for payload in 0..200 {
         node.publish(publisher, message("plant/7", payload.to_string()));
     }
@@ -94,54 +97,54 @@ fn a_client_that_does_not_read_holds_up_no_group() {
 }
 
 #[test]
-fn what_a_member_has_not_acknowledged_goes_to_another_one_in_order() {
+fn unacknowledged_messages_are_reassigned_in_order() {
     let mut node = Node::new();
-    let first = join(&mut node, lasting("a"));
-    let publisher = node.join(hello("p"));
+    let first = join(&mut node, persistent("a"));
+    let publisher = node.join(transient("p"));
     publish(&mut node, publisher, Qos::AtLeastOnce, 1..=4);
     assert_eq!(node.texts(first).len(), 4);
     node.send(first, Packet::PubAck(ack(2)));
     node.lose(first);
     publish(&mut node, publisher, Qos::AtLeastOnce, [5]);
-    let second = join(&mut node, hello("b"));
-    let got = node.got(second);
+    let second = join(&mut node, transient("b"));
+    let got = node.messages(second);
     assert_eq!(
         got.iter().map(|got| (got.text(), got.dup)).collect::<Vec<_>>(),
         [("1".to_owned(), false), ("3".to_owned(), false), ("4".to_owned(), false), ("5".to_owned(), false)]
     );
-    let back = node.join(lasting("a"));
+    let back = node.join(persistent("a"));
     assert!(node.seen(back).is_empty(), "the reassigned messages are not resent to their first member");
     node.lose(second);
     assert_eq!(node.texts(back), ["1", "3", "4", "5"]);
 }
 
 #[test]
-fn a_message_of_qos_2_stays_with_the_member_that_has_it() {
+fn qos_2_message_stays_with_the_member_after_pubrec() {
     let mut node = Node::new();
-    let first = join(&mut node, lasting("a"));
-    let publisher = node.join(hello("p"));
+    let first = join(&mut node, persistent("a"));
+    let publisher = node.join(transient("p"));
     publish(&mut node, publisher, Qos::ExactlyOnce, 1..=2);
-    let id = node.got(first)[0].id;
+    let id = node.messages(first)[0].id;
     node.send(first, Packet::PubRec(ack(id)));
     node.lose(first);
-    let second = join(&mut node, hello("b"));
+    let second = join(&mut node, transient("b"));
     assert_eq!(node.texts(second), ["2"]);
-    let back = node.join(lasting("a"));
-    assert_eq!(node.seen(back), [Seen::PubRel(id, 0)]);
+    let back = node.join(persistent("a"));
+    assert_eq!(node.seen(back), [ServerPacket::PubRel(id, 0)]);
 }
 
 #[test]
-fn messages_wait_once_while_no_member_is_connected() {
+fn messages_are_queued_per_group_while_no_member_is_connected() {
     let mut node = Node::new();
-    let members = ["a", "b"].map(|id| join(&mut node, lasting(id)));
+    let members = ["a", "b"].map(|id| join(&mut node, persistent(id)));
     members.into_iter().for_each(|member| node.lose(member));
-    let publisher = node.join(hello("p"));
+    let publisher = node.join(transient("p"));
     node.publish(publisher, message("plant/7", "of QoS 0"));
     publish(&mut node, publisher, Qos::AtLeastOnce, 1..=1_003);
     let mut got = Vec::new();
-    let one = node.join(lasting("a"));
+    let one = node.join(persistent("a"));
     loop {
-        let next = node.got(one);
+        let next = node.messages(one);
         if next.is_empty() {
             break;
         }
@@ -149,12 +152,12 @@ fn messages_wait_once_while_no_member_is_connected() {
         next.iter().for_each(|got| node.send(one, Packet::PubAck(ack(got.id))));
     }
     assert_eq!(got, (4..=1_003).collect::<Vec<_>>(), "the newest 1,000 messages are kept");
-    let other = node.join(lasting("b"));
+    let other = node.join(persistent("b"));
     assert!(node.seen(other).is_empty());
 }
 
 #[test]
-fn a_group_needs_the_right_to_read_all_of_its_topics() {
+fn shared_subscription_requires_permission_for_all_its_topics() {
     let mut node = Node::new();
     let allow = |node: &mut Node, filter: &str| {
         let rule = Rule::new(Who::Client("a".to_owned()), Action::Both, filter).unwrap();
@@ -162,12 +165,12 @@ fn a_group_needs_the_right_to_read_all_of_its_topics() {
         node.pump();
     };
     allow(&mut node, "plant/+");
-    let client = node.connect_as(lasting("a"), Identity::default());
+    let client = node.connect_as(persistent("a"), Identity::default());
     node.take_connack(client);
     let filters = [GROUP, "$share/workers/plant/#", "$share/workers/x", "$share/workers/$SYS/#"];
     let filters = filters.map(|filter| wanted(filter, Qos::AtLeastOnce)).into();
     assert_eq!(node.subscribe(client, filters), [1, 0x87, 0x87, 0x87]);
-    let publisher = node.join(hello("p"));
+    let publisher = node.join(transient("p"));
     allow(&mut node, "other");
     publish(&mut node, publisher, Qos::AtLeastOnce, [1]);
     assert!(node.seen(client).is_empty());
@@ -176,18 +179,18 @@ fn a_group_needs_the_right_to_read_all_of_its_topics() {
 }
 
 #[test]
-fn a_member_that_goes_to_another_node_stays_in_its_group() {
+fn member_stays_in_its_group_after_migrating() {
     let mut cluster = Cluster::new(3, 1);
-    let mut member = Device::new(&mut cluster, 0, lasting("m"));
+    let mut member = Device::new(&mut cluster, 0, persistent("m"));
     cluster.run(100);
     let filters = vec![wanted(GROUP, Qos::AtLeastOnce)];
     member.send(&mut cluster, Packet::Subscribe(Subscribe { id: 1, subscription_id: None, filters }));
     cluster.run(200);
-    let publisher = Device::new(&mut cluster, 1, hello("p"));
+    let publisher = Device::new(&mut cluster, 1, transient("p"));
     cluster.run(100);
     for id in 1..=20 {
         if id == 10 {
-            member.go(&mut cluster, 2);
+            member.reconnect(&mut cluster, 2);
         }
         publisher
             .send(&mut cluster, Packet::Publish(numbered("plant/7", id.to_string(), Qos::AtLeastOnce, id)));
@@ -198,20 +201,23 @@ fn a_member_that_goes_to_another_node_stays_in_its_group() {
         member.read(&mut cluster);
     }
     assert_eq!(member.sessions, [false, true]);
-    let mut got: Vec<u16> = member.got.iter().map(|got| got.text().parse().unwrap()).collect();
+    let mut got: Vec<u16> = member.received.iter().map(|got| got.text().parse().unwrap()).collect();
     got.sort_unstable();
     assert_eq!(got, (1..=20).collect::<Vec<_>>());
 }
 
 #[test]
-fn a_member_leaves_by_unsubscribing() {
+fn member_leaves_its_group_by_unsubscribing() {
     let mut node = Node::new();
-    let [stays, leaves] = ["a", "b"].map(|id| join(&mut node, hello(id)));
+    let [stays, leaves] = ["a", "b"].map(|id| join(&mut node, transient(id)));
     let unsubscribe = |filter: &str| Unsubscribe { id: 1, filters: vec![Ok(Filter::new(filter).unwrap())] };
     node.send(leaves, Packet::Unsubscribe(unsubscribe("plant/+")));
     node.send(leaves, Packet::Unsubscribe(unsubscribe(GROUP)));
-    assert_eq!(node.seen(leaves), [Seen::UnsubAck(1, vec![0x11]), Seen::UnsubAck(1, vec![0])]);
-    let publisher = node.join(hello("p"));
+    assert_eq!(
+        node.seen(leaves),
+        [ServerPacket::UnsubAck(1, vec![0x11]), ServerPacket::UnsubAck(1, vec![0])]
+    );
+    let publisher = node.join(transient("p"));
     publish(&mut node, publisher, Qos::AtLeastOnce, 1..=4);
     assert_eq!((node.texts(stays).len(), node.seen(leaves).len()), (4, 0));
     assert_eq!(node.clients.find("b").unwrap().subscriptions, 0);

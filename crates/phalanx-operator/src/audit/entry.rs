@@ -63,7 +63,7 @@ pub struct AuditEntry {
 
 /// An operation to record in the audit log.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Deed {
+pub(crate) struct AuditEvent {
     pub(crate) who: String,
     pub(crate) from: String,
     pub(crate) action: &'static str,
@@ -91,19 +91,19 @@ fn one() -> u32 {
 }
 
 /// Formats the start of a line, which never changes.
-pub(super) fn head(unix_ms: u64, deed: &Deed, stands_for_several: bool) -> String {
+pub(super) fn head(unix_ms: u64, event: &AuditEvent, is_shared: bool) -> String {
     // The formatter supports no later year, and such a clock is wrong anyway.
     const YEAR_9999_MS: u64 = 253_402_300_799_000;
     let moment = UNIX_EPOCH + Duration::from_millis(unix_ms.min(YEAR_9999_MS));
-    let object = &deed.object[..deed.object.floor_char_boundary(OBJECT_BYTES_MAX)];
-    let object = if stands_for_several { serde_json::Value::Null } else { object.into() };
+    let object = &event.object[..event.object.floor_char_boundary(OBJECT_BYTES_MAX)];
+    let object = if is_shared { serde_json::Value::Null } else { object.into() };
     let text = |text: &str| serde_json::Value::from(text);
     format!(
         "{{\"time\":\"{}\",\"who\":{},\"from\":{},\"action\":{},\"object\":{object}",
         humantime::format_rfc3339_millis(moment),
-        text(&deed.who),
-        text(&deed.from),
-        text(deed.action),
+        text(&event.who),
+        text(&event.from),
+        text(event.action),
     )
 }
 
@@ -115,7 +115,7 @@ pub(super) fn tail(count: u32, result: AuditResult) -> String {
 
 impl AuditEntry {
     /// Parses a line of a log file. Returns `None` if the line is truncated or in a newer format.
-    pub(super) fn read(line: &[u8]) -> Option<Self> {
+    pub(super) fn parse(line: &[u8]) -> Option<Self> {
         let Line { time, who, from, action, object, count, result } = serde_json::from_slice(line).ok()?;
         let moment = humantime::parse_rfc3339(&time).ok()?.duration_since(UNIX_EPOCH).ok()?;
         let unix_ms = u64::try_from(moment.as_millis()).ok()?;
@@ -125,7 +125,7 @@ impl AuditEntry {
 
 /// A query for a node's audit log.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub(crate) struct AuditAsked {
+pub(crate) struct AuditQuery {
     /// The time of the earliest entry to return, in milliseconds since the Unix epoch.
     pub(crate) since_unix_ms: u64,
     /// The operator whose entries to return, or `None` for all operators.
@@ -136,7 +136,7 @@ pub(crate) struct AuditAsked {
 
 /// One page of a node's audit log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct AuditTold {
+pub(crate) struct AuditPage {
     pub(crate) node: NodeId,
     pub(crate) entries: Vec<AuditEntry>,
     /// The cursor for the next page, or `None` at the end of the log.
@@ -148,8 +148,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_is_json_whose_end_is_written_over() {
-        let deed = Deed {
+    fn line_is_json_with_a_fixed_length_tail() {
+        let event = AuditEvent {
             who: "night".into(),
             from: "10.0.0.7:5".into(),
             action: "remove_job",
@@ -162,15 +162,15 @@ mod tests {
             lengths.iter().all(|length| *length == tail(u32::MAX, AuditResult::Done).len()),
             "{lengths:?}"
         );
-        let line = head(1_700_000_000_123, &deed, false) + &tail(1, AuditResult::Done);
+        let line = head(1_700_000_000_123, &event, false) + &tail(1, AuditResult::Done);
         assert_eq!(line.lines().count(), 1);
         assert!(line.starts_with(r#"{"time":"2023-11-14T22:13:20.123Z","who":"night","from":"10.0.0.7:5","#));
-        let read = AuditEntry::read(line.as_bytes()).unwrap();
+        let read = AuditEntry::parse(line.as_bytes()).unwrap();
         assert_eq!((read.unix_ms, read.object.as_deref()), (1_700_000_000_123, Some("a \"b\"\n")));
         assert_eq!((read.count, read.result), (1, AuditResult::Done));
-        let several = head(0, &deed, true) + &tail(70_000, AuditResult::Failed);
-        let read = AuditEntry::read(several.as_bytes()).unwrap();
+        let several = head(0, &event, true) + &tail(70_000, AuditResult::Failed);
+        let read = AuditEntry::parse(several.as_bytes()).unwrap();
         assert_eq!((read.object, read.count), (None, 70_000));
-        assert_eq!(AuditEntry::read(&line.as_bytes()[..40]), None);
+        assert_eq!(AuditEntry::parse(&line.as_bytes()[..40]), None);
     }
 }

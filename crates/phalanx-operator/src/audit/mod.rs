@@ -5,7 +5,7 @@
 
 mod entry;
 mod files;
-mod pace;
+mod rate_limit;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,11 +14,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use phalanx::{NodeId, SystemWallClock, WallClock};
 
-pub(crate) use entry::{AuditAsked, AuditTold, Deed};
 pub use entry::{AuditEntry, AuditResult};
+pub(crate) use entry::{AuditEvent, AuditPage, AuditQuery};
 use entry::{head, tail};
-use files::{Files, Written};
-use pace::{Kind, Pace, Paces, kind};
+use files::{Files, TailPosition};
+use rate_limit::{LineKind, RateKey, RateLimiter, key};
 
 /// The maximum number of shared lines that are kept open for updates.
 const SHARED_MAX: usize = 1_024;
@@ -28,8 +28,8 @@ const SHARED_MAX: usize = 1_024;
 pub struct AuditLog(Arc<Inner>);
 
 struct Inner {
-    folder: Option<PathBuf>,
-    is_must: bool,
+    directory: Option<PathBuf>,
+    is_required: bool,
     clock: Arc<dyn WallClock>,
     state: Mutex<State>,
 }
@@ -37,22 +37,22 @@ struct Inner {
 #[derive(Default)]
 struct State {
     files: Option<Files>,
-    paces: Paces,
-    shared: BTreeMap<Kind, Arc<Mutex<Line>>>,
+    limiter: RateLimiter,
+    shared: BTreeMap<RateKey, Arc<Mutex<Line>>>,
     /// Whether the last write failed, so that the error is logged only once.
     is_broken: bool,
 }
 
 /// A line of the log, with the count and result that are updated in place.
 struct Line {
-    written: Option<Written>,
+    written: Option<TailPosition>,
     count: u32,
     result: AuditResult,
 }
 
 /// An audited operation in progress. If it is dropped before `end` is called, its result stays `unknown`.
-pub(crate) struct Begun {
-    deed: Deed,
+pub(crate) struct PendingEntry {
+    event: AuditEvent,
     line: Arc<Mutex<Line>>,
 }
 
@@ -64,25 +64,25 @@ impl Default for AuditLog {
 }
 
 impl AuditLog {
-    fn new(folder: Option<PathBuf>, is_must: bool) -> Self {
+    fn new(directory: Option<PathBuf>, is_required: bool) -> Self {
         let (clock, state) = (Arc::new(SystemWallClock), Mutex::default());
-        Self(Arc::new(Inner { folder, is_must, clock, state }))
+        Self(Arc::new(Inner { directory, is_required, clock, state }))
     }
 
     /// Returns an audit log that keeps the last 64 MiB in a directory, which is created if needed. If an
     /// entry cannot be written, it is lost and the operation proceeds.
     #[must_use]
-    pub fn in_folder(folder: impl AsRef<Path>) -> Self {
-        Self::new(Some(folder.as_ref().to_owned()), false)
+    pub fn in_folder(directory: impl AsRef<Path>) -> Self {
+        Self::new(Some(directory.as_ref().to_owned()), false)
     }
 
     /// Like [`in_folder`](Self::in_folder), but an operation is refused if its entry cannot be written.
     ///
     /// # Errors
     /// Returns the I/O error if the log cannot be opened for writing in the directory.
-    pub fn required_in_folder(folder: impl AsRef<Path>) -> io::Result<Self> {
-        let files = Files::open(folder.as_ref())?;
-        let log = Self::new(Some(folder.as_ref().to_owned()), true);
+    pub fn required_in_folder(directory: impl AsRef<Path>) -> io::Result<Self> {
+        let files = Files::open(directory.as_ref())?;
+        let log = Self::new(Some(directory.as_ref().to_owned()), true);
         log.0.state.lock().unwrap_or_else(PoisonError::into_inner).files = Some(files);
         Ok(log)
     }
@@ -92,28 +92,30 @@ impl AuditLog {
     /// # Errors
     /// Returns a message for the operator if the log is required and cannot be written. The operation must
     /// then be refused.
-    pub(crate) fn begin(&self, deed: Deed) -> Result<Begun, String> {
-        let line = self.write(&deed, AuditResult::Unknown).map_err(|error| {
+    pub(crate) fn begin(&self, event: AuditEvent) -> Result<PendingEntry, String> {
+        let line = self.write(&event, AuditResult::Unknown).map_err(|error| {
             format!(
                 "nothing was done: cannot write this node's required audit log: {error}; free space in \
                  its data directory"
             )
         })?;
-        Ok(Begun { deed, line })
+        Ok(PendingEntry { event, line })
     }
 
     /// Records an operation that was denied.
-    pub(crate) fn note_denied(&self, deed: &Deed) {
+    pub(crate) fn record_denied(&self, event: &AuditEvent) {
         // The operation is denied anyway, so a failed write changes nothing.
-        let _ = self.write(deed, AuditResult::Denied);
-        tell(deed, AuditResult::Denied);
+        let _ = self.write(event, AuditResult::Denied);
+        log_event(event, AuditResult::Denied);
     }
 
-    fn write(&self, deed: &Deed, result: AuditResult) -> io::Result<Arc<Mutex<Line>>> {
-        let Some(folder) = &self.0.folder else { return Ok(Arc::new(Mutex::new(Line::nowhere(result)))) };
+    fn write(&self, event: &AuditEvent, result: AuditResult) -> io::Result<Arc<Mutex<Line>>> {
+        let Some(directory) = &self.0.directory else {
+            return Ok(Arc::new(Mutex::new(Line::unwritten(result))));
+        };
         let now = self.0.clock.unix_ms();
         let mut state = self.0.state.lock().unwrap_or_else(PoisonError::into_inner);
-        match state.write(folder, now, deed, result) {
+        match state.write(directory, now, event, result) {
             Ok(line) => {
                 state.is_broken = false;
                 Ok(line)
@@ -122,25 +124,29 @@ impl AuditLog {
                 // Reopen on the next write: the directory may have been replaced by then.
                 state.files = None;
                 if !std::mem::replace(&mut state.is_broken, true) {
-                    tracing::error!(folder = %folder.display(), %error, "cannot write the audit log");
+                    tracing::error!(folder = %directory.display(), %error, "cannot write the audit log");
                 }
-                if self.0.is_must { Err(error) } else { Ok(Arc::new(Mutex::new(Line::nowhere(result)))) }
+                if self.0.is_required {
+                    Err(error)
+                } else {
+                    Ok(Arc::new(Mutex::new(Line::unwritten(result))))
+                }
             }
         }
     }
 
     /// Reads one page of entries. Blocks on disk I/O.
-    pub(crate) fn read(&self, node: NodeId, asked: &AuditAsked) -> io::Result<AuditTold> {
-        let Some(folder) = &self.0.folder else {
+    pub(crate) fn read(&self, node: NodeId, query: &AuditQuery) -> io::Result<AuditPage> {
+        let Some(directory) = &self.0.directory else {
             return Err(io::Error::other(
                 "this node keeps no audit log, because it has no data directory (data-dir)",
             ));
         };
-        match files::read(folder, asked) {
-            Ok((entries, next)) => Ok(AuditTold { node, entries, next }),
+        match files::read(directory, query) {
+            Ok((entries, next)) => Ok(AuditPage { node, entries, next }),
             // The directory does not exist until the first entry is written.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                Ok(AuditTold { node, entries: Vec::new(), next: None })
+                Ok(AuditPage { node, entries: Vec::new(), next: None })
             }
             Err(error) => Err(error),
         }
@@ -150,37 +156,37 @@ impl AuditLog {
 impl State {
     fn write(
         &mut self,
-        folder: &Path,
+        directory: &Path,
         now: u64,
-        deed: &Deed,
+        event: &AuditEvent,
         result: AuditResult,
     ) -> io::Result<Arc<Mutex<Line>>> {
-        let kind = kind(deed);
-        let pace = self.paces.take(now, &kind);
-        if pace == Pace::Shared
-            && let Some(line) = self.shared.get(&kind)
+        let rate_key = key(event);
+        let line_kind = self.limiter.take(now, &rate_key);
+        if line_kind == LineKind::Shared
+            && let Some(line) = self.shared.get(&rate_key)
         {
             line.lock().unwrap_or_else(PoisonError::into_inner).add(result)?;
             return Ok(line.clone());
         }
         let files = match &mut self.files {
             Some(files) => files,
-            None => self.files.insert(Files::open(folder)?),
+            None => self.files.insert(Files::open(directory)?),
         };
-        let written = files.write(&head(now, deed, pace != Pace::Own), &tail(1, result))?;
+        let written = files.write(&head(now, event, line_kind != LineKind::Own), &tail(1, result))?;
         let line = Arc::new(Mutex::new(Line { written: Some(written), count: 1, result }));
-        if pace != Pace::Own {
+        if line_kind != LineKind::Own {
             if self.shared.len() >= SHARED_MAX {
                 self.shared.clear();
             }
-            self.shared.insert(kind, line.clone());
+            self.shared.insert(rate_key, line.clone());
         }
         Ok(line)
     }
 }
 
 impl Line {
-    fn nowhere(result: AuditResult) -> Self {
+    fn unwritten(result: AuditResult) -> Self {
         Self { written: None, count: 1, result }
     }
 
@@ -188,29 +194,29 @@ impl Line {
     fn add(&mut self, result: AuditResult) -> io::Result<()> {
         self.count = self.count.saturating_add(1);
         self.result = self.result.max(result);
-        self.write_over()
+        self.overwrite()
     }
 
-    fn write_over(&self) -> io::Result<()> {
-        self.written.as_ref().map_or(Ok(()), |written| written.write_over(&tail(self.count, self.result)))
+    fn overwrite(&self) -> io::Result<()> {
+        self.written.as_ref().map_or(Ok(()), |written| written.overwrite(&tail(self.count, self.result)))
     }
 }
 
-impl Begun {
+impl PendingEntry {
     /// Records whether the operation succeeded.
-    pub(crate) fn end(self, is_done: bool) {
-        let result = if is_done { AuditResult::Done } else { AuditResult::Failed };
+    pub(crate) fn end(self, is_success: bool) {
+        let result = if is_success { AuditResult::Done } else { AuditResult::Failed };
         let mut line = self.line.lock().unwrap_or_else(PoisonError::into_inner);
         line.result = line.result.max(result);
-        if let Err(error) = line.write_over() {
+        if let Err(error) = line.overwrite() {
             tracing::error!(%error, "cannot record the result of an operation in the audit log");
         }
-        tell(&self.deed, result);
+        log_event(&self.event, result);
     }
 }
 
-fn tell(deed: &Deed, result: AuditResult) {
-    let Deed { who, from, action, object, is_call } = deed;
+fn log_event(event: &AuditEvent, result: AuditResult) {
+    let AuditEvent { who, from, action, object, is_call } = event;
     let is_quiet = *is_call && result != AuditResult::Denied;
     let result = result.as_str();
     if is_quiet {

@@ -18,17 +18,17 @@ use super::{Calls, unexpected};
 use crate::{Failure, FailureKind};
 
 /// The timeout for a data request. It is long because the control node queries the set's workers.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a set's replica placement is cached. Workers report it if a request uses an outdated placement.
-const KNOWN_FOR: Duration = Duration::from_secs(5);
+const CACHE_TTL: Duration = Duration::from_secs(5);
 
 impl Calls {
     /// Returns a handle to the objects of a set. Their bytes are relayed through the gateway node.
     #[must_use]
     pub fn data(&self, set: SetName) -> DataSet {
         let cluster =
-            Connected { calls: self.clone(), entropy: SystemEntropy::new(), known: Mutex::default() };
+            GatewayCluster { calls: self.clone(), entropy: SystemEntropy::new(), cache: Mutex::default() };
         DataSet::new(Arc::new(cluster), set)
     }
 
@@ -40,7 +40,7 @@ impl Calls {
         let mut sets: Vec<(SetName, Policy)> = Vec::new();
         loop {
             let after = sets.last().map(|(name, _)| name.clone());
-            match self.ask_about_data(SetQuestion::List(after)).await? {
+            match self.query_sets(SetQuestion::List(after)).await? {
                 SetAnswer::List(page) if page.is_empty() => return Ok(sets),
                 SetAnswer::List(page) => sets.extend(page),
                 _ => return Err(unexpected()),
@@ -58,9 +58,8 @@ impl Calls {
         policy: Policy,
         may_change: bool,
     ) -> Result<(), Failure> {
-        let answer =
-            self.ask_about_data(SetQuestion::Create { set: set.clone(), policy, may_change }).await?;
-        done(&set, answer)
+        let response = self.query_sets(SetQuestion::Create { set: set.clone(), policy, may_change }).await?;
+        check_done(&set, response)
     }
 
     /// Removes a set and all its objects.
@@ -68,7 +67,7 @@ impl Calls {
     /// # Errors
     /// See [`data_sets`](Self::data_sets).
     pub async fn remove_data_set(&self, set: &SetName) -> Result<(), Failure> {
-        done(set, self.ask_about_data(SetQuestion::Remove(set.clone())).await?)
+        check_done(set, self.query_sets(SetQuestion::Remove(set.clone())).await?)
     }
 
     /// Excludes a worker from storing a set, or allows it again if `avoid` is false. New replicas are created
@@ -77,7 +76,7 @@ impl Calls {
     /// # Errors
     /// See [`data_sets`](Self::data_sets).
     pub async fn avoid_data_worker(&self, set: &SetName, worker: NodeId, avoid: bool) -> Result<(), Failure> {
-        done(set, self.ask_about_data(SetQuestion::Avoid { set: set.clone(), worker, avoid }).await?)
+        check_done(set, self.query_sets(SetQuestion::Avoid { set: set.clone(), worker, avoid }).await?)
     }
 
     /// Returns the replication status of each shard of a set.
@@ -85,9 +84,9 @@ impl Calls {
     /// # Errors
     /// See [`data_sets`](Self::data_sets).
     pub async fn data_set_status(&self, set: &SetName) -> Result<Vec<PartStatus>, Failure> {
-        match self.ask_about_data(SetQuestion::Status(set.clone())).await? {
-            SetAnswer::Status(parts) => Ok(parts),
-            answer => done(set, answer).and(Err(unexpected())),
+        match self.query_sets(SetQuestion::Status(set.clone())).await? {
+            SetAnswer::Status(shards) => Ok(shards),
+            response => check_done(set, response).and(Err(unexpected())),
         }
     }
 
@@ -96,13 +95,13 @@ impl Calls {
     /// # Errors
     /// See [`data_sets`](Self::data_sets).
     pub async fn data_set_health(&self, set: &SetName) -> Result<SetHealth, Failure> {
-        match self.request_about_data(SetRequest::Health(set.clone())).await {
+        match self.request_sets(SetRequest::Health(set.clone())).await {
             Ok(SetReply::Health(health)) => Ok(health),
-            Ok(reply) => acknowledged(set, reply).and(Err(unexpected())),
+            Ok(reply) => check_reply(set, reply).and(Err(unexpected())),
             Err(error) if error.kind == FailureKind::NotUnderstood => {
-                let parts = self.data_set_status(set).await?;
+                let shards = self.data_set_status(set).await?;
                 let policy = self.data_sets().await?.into_iter().find(|(name, _)| name == set);
-                Ok(SetHealth::from_status(policy.map(|(_, policy)| policy).unwrap_or_default(), parts))
+                Ok(SetHealth::from_status(policy.map(|(_, policy)| policy).unwrap_or_default(), shards))
             }
             Err(error) => Err(error),
         }
@@ -113,7 +112,7 @@ impl Calls {
     /// # Errors
     /// Returns a [`Failure`]. Its kind is [`FailureKind::NotUnderstood`] if the node is older than 0.1.13.
     pub async fn orphaned_data_sets(&self) -> Result<Vec<OrphanedSet>, Failure> {
-        match self.request_about_data(SetRequest::Orphans).await? {
+        match self.request_sets(SetRequest::Orphans).await? {
             SetReply::Orphans(orphans) => Ok(orphans),
             _ => Err(unexpected()),
         }
@@ -128,9 +127,9 @@ impl Calls {
     /// # Errors
     /// See [`orphaned_data_sets`](Self::orphaned_data_sets).
     pub async fn adopt_data_set(&self, set: &SetName, force: bool) -> Result<Option<OrphanedSet>, Failure> {
-        match self.request_about_data(SetRequest::Adopt { set: set.clone(), force }).await? {
+        match self.request_sets(SetRequest::Adopt { set: set.clone(), force }).await? {
             SetReply::Adopted(orphan) => Ok(orphan),
-            reply => acknowledged(set, reply).and(Err(unexpected())),
+            reply => check_reply(set, reply).and(Err(unexpected())),
         }
     }
 
@@ -139,9 +138,9 @@ impl Calls {
     /// # Errors
     /// See [`orphaned_data_sets`](Self::orphaned_data_sets).
     pub async fn accept_data_loss(&self, set: &SetName) -> Result<Vec<Part>, Failure> {
-        match self.request_about_data(SetRequest::AcceptLoss(set.clone())).await? {
+        match self.request_sets(SetRequest::AcceptLoss(set.clone())).await? {
             SetReply::Shards(shards) => Ok(shards),
-            reply => acknowledged(set, reply).and(Err(unexpected())),
+            reply => check_reply(set, reply).and(Err(unexpected())),
         }
     }
 
@@ -150,20 +149,20 @@ impl Calls {
     /// # Errors
     /// See [`data_sets`](Self::data_sets).
     pub async fn data_parts_at(&self, worker: &NodeId) -> Result<BTreeMap<SetName, Vec<Part>>, Failure> {
-        let mut kept = BTreeMap::new();
+        let mut held = BTreeMap::new();
         for (set, _) in self.data_sets().await? {
-            let SetAnswer::Known(known) = self.ask_about_data(SetQuestion::Known(set.clone())).await? else {
+            let SetAnswer::Known(known) = self.query_sets(SetQuestion::Known(set.clone())).await? else {
                 return Err(unexpected());
             };
             let known = known.iter().flat_map(|known| Part::all().zip(&known.parts));
             let at_worker =
                 known.filter(|(_, orders)| orders.places.readers().any(|reader| reader == worker));
-            let parts: Vec<Part> = at_worker.map(|(part, _)| part).collect();
-            if !parts.is_empty() {
-                kept.insert(set, parts);
+            let shards: Vec<Part> = at_worker.map(|(shard, _)| shard).collect();
+            if !shards.is_empty() {
+                held.insert(set, shards);
             }
         }
-        Ok(kept)
+        Ok(held)
     }
 
     /// Acknowledges that a worker has lost its data index. The worker deletes the damaged index and the object files without an entry.
@@ -182,7 +181,7 @@ impl Calls {
             return Err(Failure::new(FailureKind::Refused, message));
         }
         let cluster =
-            Connected { calls: self.clone(), entropy: SystemEntropy::new(), known: Mutex::default() };
+            GatewayCluster { calls: self.clone(), entropy: SystemEntropy::new(), cache: Mutex::default() };
         let reply = request(&cluster, worker, Request::DiscardLost).await;
         reply.map(drop).map_err(|error| Failure::new(FailureKind::Refused, format!("{worker}: {error}")))
     }
@@ -211,27 +210,27 @@ impl Calls {
         }))
     }
 
-    async fn ask_about_data(&self, question: SetQuestion) -> Result<SetAnswer, Failure> {
-        SetAnswer::decode(&self.call_data(question.encode(), "0.1.6").await?).ok_or_else(unexpected)
+    async fn query_sets(&self, query: SetQuestion) -> Result<SetAnswer, Failure> {
+        SetAnswer::decode(&self.call_data(query.encode(), "0.1.6").await?).ok_or_else(unexpected)
     }
 
-    async fn request_about_data(&self, request: SetRequest) -> Result<SetReply, Failure> {
+    async fn request_sets(&self, request: SetRequest) -> Result<SetReply, Failure> {
         SetReply::decode(&self.call_data(request.encode(), "0.1.13").await?).ok_or_else(unexpected)
     }
 
     /// Sends an encoded data request to the gateway node. `since` is the first version that supports the
     /// request, for the error message.
     async fn call_data(&self, message: Bytes, since: &str) -> Result<Bytes, Failure> {
-        let options = CallOptions { deadline: ANSWER_TIMEOUT, idempotent: true, ..CallOptions::default() };
-        let answer = self.worker(&self.node).with(options).request::<DataQuestions>(message).await;
-        match answer {
-            Ok(answer) => Ok(answer),
+        let options = CallOptions { deadline: REPLY_TIMEOUT, idempotent: true, ..CallOptions::default() };
+        let response = self.worker(&self.node).with(options).request::<DataQuestions>(message).await;
+        match response {
+            Ok(response) => Ok(response),
             Err(error) if matches!(error.reason(), Some(Reason::NoSuchClass | Reason::NotSupported)) => {
-                let words = format!(
+                let text = format!(
                     "{} does not support this request: use a control node of version {since} or later",
                     self.node
                 );
-                Err(Failure::new(FailureKind::NotUnderstood, words))
+                Err(Failure::new(FailureKind::NotUnderstood, text))
             }
             Err(error) => {
                 let refusal = error.reason().and_then(Reason::gateway_refusal).map(str::to_owned);
@@ -241,15 +240,15 @@ impl Calls {
     }
 }
 
-fn acknowledged(set: &SetName, reply: SetReply) -> Result<(), Failure> {
+fn check_reply(set: &SetName, reply: SetReply) -> Result<(), Failure> {
     match reply {
-        SetReply::Answer(answer) => done(set, answer),
+        SetReply::Answer(response) => check_done(set, response),
         _ => Err(unexpected()),
     }
 }
 
-fn done(set: &SetName, answer: SetAnswer) -> Result<(), Failure> {
-    match answer {
+fn check_done(set: &SetName, response: SetAnswer) -> Result<(), Failure> {
+    match response {
         SetAnswer::Done => Ok(()),
         SetAnswer::NoSet => Err(Failure::new(
             FailureKind::NotFound,
@@ -264,28 +263,28 @@ fn done(set: &SetName, answer: SetAnswer) -> Result<(), Failure> {
 }
 
 /// The `Cluster` implementation for a client that reaches the cluster through a gateway.
-struct Connected {
+struct GatewayCluster {
     calls: Calls,
     entropy: SystemEntropy,
-    known: Mutex<BTreeMap<SetName, (Instant, Arc<KnownSet>)>>,
+    cache: Mutex<BTreeMap<SetName, (Instant, Arc<KnownSet>)>>,
 }
 
-impl Connected {
-    fn remembered(&self, set: &SetName) -> Option<Arc<KnownSet>> {
-        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        known.get(set).filter(|(since, _)| since.elapsed() < KNOWN_FOR).map(|(_, known)| known.clone())
+impl GatewayCluster {
+    fn cached(&self, set: &SetName) -> Option<Arc<KnownSet>> {
+        let known = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        known.get(set).filter(|(since, _)| since.elapsed() < CACHE_TTL).map(|(_, known)| known.clone())
     }
 
-    async fn ask(&self, set: &SetName) -> Result<Option<Arc<KnownSet>>, String> {
-        if let Some(known) = self.remembered(set) {
+    async fn lookup(&self, set: &SetName) -> Result<Option<Arc<KnownSet>>, String> {
+        if let Some(known) = self.cached(set) {
             return Ok(Some(known));
         }
-        match self.calls.ask_about_data(SetQuestion::Known(set.clone())).await {
+        match self.calls.query_sets(SetQuestion::Known(set.clone())).await {
             Ok(SetAnswer::Known(Some(known))) => {
                 let known = Arc::new(known);
                 // Do not cache a set that has no replica sets yet: it gets them shortly.
                 if known.parts.iter().all(|orders| !orders.places.present.is_empty()) {
-                    let mut all = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+                    let mut all = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
                     all.insert(set.clone(), (Instant::now(), known.clone()));
                 }
                 Ok(Some(known))
@@ -297,13 +296,13 @@ impl Connected {
     }
 }
 
-impl Cluster for Connected {
+impl Cluster for GatewayCluster {
     fn worker(&self, worker: &NodeId) -> WorkerHandle {
         self.calls.worker(worker)
     }
 
     fn set<'a>(&'a self, set: &'a SetName) -> BoxFuture<'a, Result<Option<Arc<KnownSet>>, String>> {
-        Box::pin(self.ask(set))
+        Box::pin(self.lookup(set))
     }
 
     fn now_ms(&self) -> u64 {

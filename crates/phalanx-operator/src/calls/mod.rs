@@ -18,15 +18,15 @@ use phalanx_base::{Lane, TraceParent, Work};
 use phalanx_jobs::{Carrier, CarrierLost, FrameSource, Gateway, LinkNumber, OperatorQuestions, Stream};
 
 use crate::client::{AskError, Target};
-use crate::message::{LaterReply, LaterRequest};
-use crate::mqtt::MqttAsked;
+use crate::message::{ReplyV2, RequestV2};
+use crate::mqtt::MqttRequest;
 use crate::{Client, EventPage, EventsAsked, Failure, FailureKind, Reply, Request};
 
 /// The timeout for a request to another control node, in addition to any long-poll time.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a request is retried while the control node is unreachable.
-const PATIENCE: Duration = Duration::from_secs(2);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A handle for calling any worker of the cluster through the node that a [`Client`] is connected to. Cheap
 /// to clone.
@@ -45,15 +45,20 @@ pub struct Calls {
 impl Calls {
     /// Connects to the target's gateway. Must be called within a tokio runtime.
     pub(crate) async fn start(target: Target) -> Result<Self, AskError> {
-        let Opened { stream, node, wire } = open(&target, WireRange::SUPPORTED.max).await?;
-        let through = node.node.clone();
+        let FrameConnection { stream, node, wire } = open(&target, WireRange::SUPPORTED.max).await?;
+        let gateway_node = node.node.clone();
         let carrier = OperatorCarrier { target, node, wire, first: Arc::new(Mutex::new(Some(stream))) };
         // A random name cannot conflict with a worker's.
         let me = Boot {
             node: NodeId::from_bits(SystemEntropy::new().bits128()),
             generation: Generation::from_u64(1),
         };
-        Ok(Self { gateway: Gateway::start(me, Arc::new(carrier), &Here), node: through, wire, trace: None })
+        Ok(Self {
+            gateway: Gateway::start(me, Arc::new(carrier), &CurrentRuntime),
+            node: gateway_node,
+            wire,
+            trace: None,
+        })
     }
 
     /// Returns a handle to the named worker, whichever control node hosts it. Performs no I/O: if the name is
@@ -86,36 +91,37 @@ impl Calls {
     /// # Errors
     /// Returns a [`Failure`]. Its kind is [`FailureKind::NotUnderstood`] if that node is too old, or does not
     /// serve operators.
-    pub async fn events_of(&self, node: &NodeId, asked: EventsAsked) -> Result<EventPage, Failure> {
-        match self.ask_node(node, &LaterRequest::Events(asked), asked.wait_ms).await? {
-            LaterReply::Events(page) => Ok(page),
+    pub async fn events_of(&self, node: &NodeId, query: EventsAsked) -> Result<EventPage, Failure> {
+        match self.request_node(node, &RequestV2::Events(query), query.wait_ms).await? {
+            ReplyV2::Events(page) => Ok(page),
             _ => Err(unexpected()),
         }
     }
 
     /// Sends a forwardable request to any control node. `wait_ms` extends the timeout for a request that
     /// long-polls.
-    pub(crate) async fn ask_node(
+    pub(crate) async fn request_node(
         &self,
         node: &NodeId,
-        question: &LaterRequest,
+        request: &RequestV2,
         wait_ms: u32,
-    ) -> Result<LaterReply, Failure> {
+    ) -> Result<ReplyV2, Failure> {
         let refused = |error: &dyn std::fmt::Display| Failure::new(FailureKind::Refused, error.to_string());
-        let deadline = ANSWER_TIMEOUT + Duration::from_millis(wait_ms.into());
+        let deadline = REPLY_TIMEOUT + Duration::from_millis(wait_ms.into());
         // A kick must not be retried: the client may have reconnected, and would then lose its session.
-        let idempotent = !matches!(question, LaterRequest::Mqtt(MqttAsked::Kick(_)));
-        let options = CallOptions { deadline, patience: PATIENCE, idempotent };
-        let question = question.encode().map_err(|error| refused(&error))?;
-        match self.worker(node).with(options).request::<OperatorQuestions>(question).await {
-            Ok(answer) => match (LaterReply::decode(&answer), Reply::decode(&answer)) {
+        let idempotent = !matches!(request, RequestV2::Mqtt(MqttRequest::Kick(_)));
+        let options = CallOptions { deadline, patience: RETRY_TIMEOUT, idempotent };
+        let request = request.encode().map_err(|error| refused(&error))?;
+        match self.worker(node).with(options).request::<OperatorQuestions>(request).await {
+            Ok(response) => match (ReplyV2::decode(&response), Reply::decode(&response)) {
                 (Ok(reply), _) => Ok(reply),
                 (_, Ok(Reply::Failed(failure))) => Err(failure),
                 _ => Err(unexpected()),
             },
             Err(error) if matches!(error.reason(), Some(Reason::NoSuchClass | Reason::NotSupported)) => {
-                let words = "the control node is too old or does not serve operators: connect to it directly";
-                Err(Failure::new(FailureKind::NotUnderstood, words))
+                let message =
+                    "the control node is too old or does not serve operators: connect to it directly";
+                Err(Failure::new(FailureKind::NotUnderstood, message))
             }
             Err(error) => match error.reason().and_then(Reason::gateway_refusal) {
                 Some(why) => Err(refused(&why)),
@@ -136,7 +142,7 @@ fn unexpected() -> Failure {
 }
 
 /// A connection that has switched to gateway frames.
-struct Opened {
+struct FrameConnection {
     stream: Stream,
     node: Boot,
     /// The highest wire version that both ends support.
@@ -147,12 +153,12 @@ struct Opened {
 ///
 /// The local socket has no handshake, so the `Calls` request negotiates the version. If the node rejects the
 /// version 2 request, this falls back to version 1.
-async fn open(target: &Target, wire: u16) -> Result<Opened, AskError> {
+async fn open(target: &Target, wire: u16) -> Result<FrameConnection, AskError> {
     if wire >= 2 {
         let mut client = connect(target).await?;
-        match client.ask_later(&LaterRequest::Calls { wire }).await {
-            Ok(LaterReply::Calls { node, wire }) => {
-                return Ok(Opened { stream: client.into_frames(), node, wire });
+        match client.request_v2(&RequestV2::Calls { wire }).await {
+            Ok(ReplyV2::Calls { node, wire }) => {
+                return Ok(FrameConnection { stream: client.into_frames(), node, wire });
             }
             Ok(_) => return Err(AskError::Unexpected),
             Err(AskError::Failed(failure)) if failure.kind == FailureKind::NotUnderstood => {}
@@ -160,8 +166,8 @@ async fn open(target: &Target, wire: u16) -> Result<Opened, AskError> {
         }
     }
     let mut client = connect(target).await?;
-    match client.ask(Request::Calls).await? {
-        Reply::Calls(node) => Ok(Opened { stream: client.into_frames(), node, wire: 1 }),
+    match client.request(Request::Calls).await? {
+        Reply::Calls(node) => Ok(FrameConnection { stream: client.into_frames(), node, wire: 1 }),
         _ => Err(AskError::Unexpected),
     }
 }
@@ -211,7 +217,7 @@ impl Carrier for OperatorCarrier {
                 Some(stream) => stream,
                 None => open(&target, wire).await.map_err(|_| CarrierLost)?.stream,
             };
-            Ok(Stream { sink, source: Box::new(Unending(source)) })
+            Ok(Stream { sink, source: Box::new(EofAsLost(source)) })
         }
         .boxed()
     }
@@ -224,18 +230,18 @@ impl Carrier for OperatorCarrier {
 
 /// A frame source that reports the end of its connection as `CarrierLost`, because the node must not close it
 /// first.
-struct Unending(Box<dyn FrameSource>);
+struct EofAsLost(Box<dyn FrameSource>);
 
-impl FrameSource for Unending {
+impl FrameSource for EofAsLost {
     fn next(&mut self) -> BoxFuture<'_, Result<Option<phalanx_jobs::wire::Frame>, CarrierLost>> {
         async move { self.0.next().await?.map(Some).ok_or(CarrierLost) }.boxed()
     }
 }
 
 /// Spawns work on the caller's tokio runtime.
-struct Here;
+struct CurrentRuntime;
 
-impl Spawn for Here {
+impl Spawn for CurrentRuntime {
     fn spawn(&self, work: Work) {
         drop(tokio::spawn(work));
     }

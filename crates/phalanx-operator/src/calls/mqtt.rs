@@ -3,8 +3,8 @@
 use phalanx::NodeId;
 
 use super::Calls;
-use crate::message::{LaterReply, LaterRequest};
-use crate::mqtt::{MqttAsked, MqttTold};
+use crate::message::{ReplyV2, RequestV2};
+use crate::mqtt::{MqttReply, MqttRequest};
 use crate::{Failure, MqttClient};
 
 impl Calls {
@@ -17,7 +17,7 @@ impl Calls {
         let mut all: Vec<MqttClient> = Vec::new();
         loop {
             let after = all.last().map(|last| last.id.clone());
-            let page = self.clients(node, MqttAsked::Clients { only: None, after }).await?;
+            let page = self.clients(node, MqttRequest::Clients { only: None, after }).await?;
             if page.is_empty() {
                 return Ok(all);
             }
@@ -30,8 +30,8 @@ impl Calls {
     /// # Errors
     /// See [`mqtt_clients_of`](Self::mqtt_clients_of).
     pub async fn mqtt_client_of(&self, node: &NodeId, id: &str) -> Result<Option<MqttClient>, Failure> {
-        let asked = MqttAsked::Clients { only: Some(id.to_owned()), after: None };
-        Ok(self.clients(node, asked).await?.into_iter().next())
+        let request = MqttRequest::Clients { only: Some(id.to_owned()), after: None };
+        Ok(self.clients(node, request).await?.into_iter().next())
     }
 
     /// Disconnects an MQTT client from the given control node. If the client is already disconnected,
@@ -40,22 +40,22 @@ impl Calls {
     /// # Errors
     /// See [`mqtt_clients_of`](Self::mqtt_clients_of).
     pub async fn kick_mqtt_client_of(&self, node: &NodeId, id: &str) -> Result<bool, Failure> {
-        match self.ask_about_mqtt(node, MqttAsked::Kick(id.to_owned())).await? {
-            MqttTold::Removed(was_there) => Ok(was_there),
+        match self.request_mqtt(node, MqttRequest::Kick(id.to_owned())).await? {
+            MqttReply::Removed(existed) => Ok(existed),
             _ => Err(super::unexpected()),
         }
     }
 
-    async fn clients(&self, node: &NodeId, asked: MqttAsked) -> Result<Vec<MqttClient>, Failure> {
-        match self.ask_about_mqtt(node, asked).await? {
-            MqttTold::Clients(clients) => Ok(clients),
+    async fn clients(&self, node: &NodeId, request: MqttRequest) -> Result<Vec<MqttClient>, Failure> {
+        match self.request_mqtt(node, request).await? {
+            MqttReply::Clients(clients) => Ok(clients),
             _ => Err(super::unexpected()),
         }
     }
 
-    async fn ask_about_mqtt(&self, node: &NodeId, asked: MqttAsked) -> Result<MqttTold, Failure> {
-        match self.ask_node(node, &LaterRequest::Mqtt(asked), 0).await? {
-            LaterReply::Mqtt(told) => Ok(told),
+    async fn request_mqtt(&self, node: &NodeId, request: MqttRequest) -> Result<MqttReply, Failure> {
+        match self.request_node(node, &RequestV2::Mqtt(request), 0).await? {
+            ReplyV2::Mqtt(reply) => Ok(reply),
             _ => Err(super::unexpected()),
         }
     }

@@ -3,8 +3,8 @@
 use phalanx::NodeId;
 
 use super::Calls;
-use crate::message::{LaterReply, LaterRequest};
-use crate::topics::{TopicsAsked, TopicsTold};
+use crate::message::{ReplyV2, RequestV2};
+use crate::topics::{TopicReply, TopicRequest};
 use crate::{Failure, NodeTopics};
 
 impl Calls {
@@ -17,22 +17,22 @@ impl Calls {
         let mut topics = NodeTopics::default();
         loop {
             let after = topics.filters.last_key_value().map(|(filter, _)| filter.clone());
-            let TopicsTold::Status { filters, more, figures } =
-                self.ask_about_topics(node, TopicsAsked::Status { after }).await?
+            let TopicReply::Status { filters, more, figures } =
+                self.request_topics(node, TopicRequest::Status { after }).await?
             else {
                 return Err(super::unexpected());
             };
-            let goes_on = more && !filters.is_empty();
+            let has_next_page = more && !filters.is_empty();
             topics.filters.extend(filters);
-            if !goes_on {
+            if !has_next_page {
                 return Ok(NodeTopics { figures, ..topics });
             }
         }
     }
 
-    async fn ask_about_topics(&self, node: &NodeId, asked: TopicsAsked) -> Result<TopicsTold, Failure> {
-        match self.ask_node(node, &LaterRequest::Topics(asked), 0).await? {
-            LaterReply::Topics(told) => Ok(told),
+    async fn request_topics(&self, node: &NodeId, request: TopicRequest) -> Result<TopicReply, Failure> {
+        match self.request_node(node, &RequestV2::Topics(request), 0).await? {
+            ReplyV2::Topics(reply) => Ok(reply),
             _ => Err(super::unexpected()),
         }
     }

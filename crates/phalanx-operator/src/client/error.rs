@@ -64,7 +64,7 @@ pub enum AskError {
 }
 
 /// Converts an I/O error from connecting to the socket at `path` into a [`ConnectError`].
-pub(super) fn refused(path: &Path, error: io::Error) -> ConnectError {
+pub(super) fn connect_error(path: &Path, error: io::Error) -> ConnectError {
     let path = path.to_owned();
     match error.kind() {
         io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => ConnectError::NoNode { path },

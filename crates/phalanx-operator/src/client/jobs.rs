@@ -3,7 +3,7 @@
 use phalanx::{JobName, JobSpec, UpdateState};
 
 use crate::job::JobRequest;
-use crate::message::{LaterReply, LaterRequest};
+use crate::message::{ReplyV2, RequestV2};
 use crate::{AskError, Client, Failure, FailureKind, JobDetails, JobLine, Reply, Request};
 
 impl Client {
@@ -13,14 +13,14 @@ impl Client {
     /// Returns an [`AskError`] if the request fails.
     pub async fn jobs(&mut self) -> Result<Vec<JobLine>, AskError> {
         let mut all = Vec::new();
-        let mut reply = self.ask(Request::Jobs).await?;
+        let mut reply = self.request(Request::Jobs).await?;
         loop {
             let Reply::Jobs { jobs, more } = reply else { return Err(AskError::Unexpected) };
             all.extend(jobs);
             if !more {
                 return Ok(all);
             }
-            reply = self.answer().await?;
+            reply = self.receive_reply().await?;
         }
     }
 
@@ -29,7 +29,7 @@ impl Client {
     /// # Errors
     /// Returns an [`AskError`] if the request fails or the job does not exist.
     pub async fn job(&mut self, name: JobName) -> Result<JobDetails, AskError> {
-        match self.ask(Request::Job(name)).await? {
+        match self.request(Request::Job(name)).await? {
             Reply::Job(details) => Ok(*details),
             _ => Err(AskError::Unexpected),
         }
@@ -40,7 +40,7 @@ impl Client {
     /// # Errors
     /// Returns an [`AskError`] if the request fails.
     pub async fn apply_job(&mut self, spec: JobSpec) -> Result<JobSpec, AskError> {
-        match self.ask(Request::ApplyJob(Box::new(spec))).await? {
+        match self.request(Request::ApplyJob(Box::new(spec))).await? {
             Reply::Applied(spec) => Ok(*spec),
             _ => Err(AskError::Unexpected),
         }
@@ -68,8 +68,8 @@ impl Client {
     }
 
     async fn change_job(&mut self, name: JobName, request: JobRequest) -> Result<JobSpec, AskError> {
-        match self.ask_later(&LaterRequest::Job(name, request)).await {
-            Ok(LaterReply::JobChanged(spec)) => Ok(*spec),
+        match self.request_v2(&RequestV2::Job(name, request)).await {
+            Ok(ReplyV2::JobChanged(spec)) => Ok(*spec),
             Ok(_) => Err(AskError::Unexpected),
             Err(AskError::Failed(failure)) if failure.kind == FailureKind::NotUnderstood => {
                 let message = "this control node cannot restart or retry instances: upgrade it, or use `phalanx job stop` and then \
@@ -86,8 +86,8 @@ impl Client {
     /// # Errors
     /// Returns an [`AskError`] if the request fails.
     pub async fn job_update_state(&mut self, name: JobName) -> Result<Option<UpdateState>, AskError> {
-        match self.ask_later(&LaterRequest::Job(name, JobRequest::UpdateState)).await? {
-            LaterReply::UpdateState(state) => Ok(state),
+        match self.request_v2(&RequestV2::Job(name, JobRequest::UpdateState)).await? {
+            ReplyV2::UpdateState(state) => Ok(state),
             _ => Err(AskError::Unexpected),
         }
     }
@@ -97,6 +97,6 @@ impl Client {
     /// # Errors
     /// Returns an [`AskError`] if the request fails or the job does not exist.
     pub async fn remove_job(&mut self, name: JobName) -> Result<(), AskError> {
-        self.done(Request::RemoveJob(name)).await
+        self.execute(Request::RemoveJob(name)).await
     }
 }

@@ -2,7 +2,7 @@
 
 use phalanx::NodeId;
 
-use crate::message::{LaterReply, LaterRequest};
+use crate::message::{ReplyV2, RequestV2};
 use crate::page::Page;
 use crate::{AskError, Client, FailureKind, MissingNode};
 
@@ -18,7 +18,7 @@ impl Client {
     pub async fn missing(&mut self) -> Result<Option<Vec<MissingNode>>, AskError> {
         let (mut all, mut after) = (Vec::new(), None);
         loop {
-            let Some(Page { items: workers, more }) = self.missing_after(None, after).await? else {
+            let Some(Page { items: workers, more }) = self.missing_page(None, after).await? else {
                 return Ok(None);
             };
             after = workers.last().map(|last| last.node.clone());
@@ -35,16 +35,16 @@ impl Client {
     /// # Errors
     /// Returns an [`AskError`] if the request fails.
     pub async fn missing_node(&mut self, node: NodeId) -> Result<Option<MissingNode>, AskError> {
-        Ok(self.missing_after(Some(node), None).await?.and_then(|page| page.items.into_iter().next()))
+        Ok(self.missing_page(Some(node), None).await?.and_then(|page| page.items.into_iter().next()))
     }
 
-    async fn missing_after(
+    async fn missing_page(
         &mut self,
         worker: Option<NodeId>,
         after: Option<NodeId>,
     ) -> Result<Option<Page<MissingNode>>, AskError> {
-        match self.ask_later(&LaterRequest::Missing { worker, after }).await {
-            Ok(LaterReply::Missing { workers, more }) => Ok(Some(Page { items: workers, more })),
+        match self.request_v2(&RequestV2::Missing { worker, after }).await {
+            Ok(ReplyV2::Missing { workers, more }) => Ok(Some(Page { items: workers, more })),
             Ok(_) => Err(AskError::Unexpected),
             Err(AskError::Failed(failure)) if failure.kind == FailureKind::NotUnderstood => Ok(None),
             Err(error) => Err(error),

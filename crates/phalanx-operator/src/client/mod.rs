@@ -1,12 +1,12 @@
 //! The operator's side of the protocol: connects to a node, sends requests and receives replies.
 
+mod certificates;
 mod error;
 mod events;
 mod jobs;
 mod missing;
 mod mqtt;
 mod nodes;
-mod passports;
 mod tokens;
 mod topics;
 
@@ -19,18 +19,18 @@ use phalanx::{Address, Credential, Operator, Secret};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
-use self::error::refused;
+use self::error::connect_error;
 pub use self::error::{AskError, ConnectError};
 pub use self::events::{EventStream, Told};
 pub use self::topics::MessageStream;
 use crate::channel::Channel;
-use crate::message::{LaterReply, LaterRequest};
+use crate::message::{ReplyV2, RequestV2};
 use crate::wire::WireError;
 use crate::{Calls, Door, Failure, FailureKind, NodeNotice, Reply, Request, Status, Visitor};
 
 /// The timeout for each message of a reply. It allows for listing a large cluster, or dialing an unreachable
 /// address.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// An operator's connection to a node. Dropping it stops waiting for replies, but the node completes any
 /// operation that it has started.
@@ -50,7 +50,7 @@ pub(crate) enum Target {
     /// A network link, which stays open as long as this value exists.
     Network(Operator),
     /// A node in this process, and the user to act as.
-    Here(Door, Visitor),
+    InProcess(Door, Visitor),
 }
 
 impl Client {
@@ -92,8 +92,8 @@ impl Client {
     pub(crate) async fn connect(target: Target) -> Result<Self, ConnectError> {
         let channel = match &target {
             Target::Socket(path) => {
-                let stream = UnixStream::connect(path).await.map_err(|error| refused(path, error))?;
-                Channel::of_operator(stream)
+                let stream = UnixStream::connect(path).await.map_err(|error| connect_error(path, error))?;
+                Channel::operator_end(stream)
             }
             Target::Network(operator) => {
                 let stream = operator.open().await;
@@ -103,7 +103,7 @@ impl Client {
                 })?;
                 Channel::Network(Box::new(stream))
             }
-            Target::Here(door, visitor) => door.open(visitor)?,
+            Target::InProcess(listener, user) => listener.open(user)?,
         };
         Ok(Self { channel, target })
     }
@@ -134,7 +134,7 @@ impl Client {
     /// # Errors
     /// Returns an [`AskError`] if the request fails.
     pub async fn status(&mut self) -> Result<Status, AskError> {
-        match self.ask(Request::Status).await? {
+        match self.request(Request::Status).await? {
             Reply::Status(status) => Ok(*status),
             _ => Err(AskError::Unexpected),
         }
@@ -148,8 +148,8 @@ impl Client {
     /// # Errors
     /// Returns an [`AskError`] if the request fails.
     pub async fn notices(&mut self) -> Result<Vec<NodeNotice>, AskError> {
-        match self.ask_later(&LaterRequest::Notices).await {
-            Ok(LaterReply::Notices(notices)) => Ok(notices),
+        match self.request_v2(&RequestV2::Notices).await {
+            Ok(ReplyV2::Notices(notices)) => Ok(notices),
             Ok(_) => Err(AskError::Unexpected),
             Err(AskError::Failed(failure)) if failure.kind == FailureKind::NotUnderstood => Ok(Vec::new()),
             Err(error) => Err(error),
@@ -162,7 +162,7 @@ impl Client {
     /// # Errors
     /// Returns an [`AskError`] if the request fails.
     pub async fn leave(&mut self) -> Result<(), AskError> {
-        match self.ask(Request::Leave).await? {
+        match self.request(Request::Leave).await? {
             Reply::Leaving => Ok(()),
             _ => Err(AskError::Unexpected),
         }
@@ -178,64 +178,64 @@ impl Client {
     /// # Errors
     /// Returns an [`AskError`] if the request fails.
     pub async fn publish(&mut self, name: &str, payload: Bytes) -> Result<(), AskError> {
-        self.done(Request::Publish { name: name.to_owned(), payload }).await
+        self.execute(Request::Publish { name: name.to_owned(), payload }).await
     }
 
-    async fn done(&mut self, request: Request) -> Result<(), AskError> {
-        match self.ask(request).await? {
+    async fn execute(&mut self, request: Request) -> Result<(), AskError> {
+        match self.request(request).await? {
             Reply::Done => Ok(()),
             _ => Err(AskError::Unexpected),
         }
     }
 
-    pub(crate) async fn ask(&mut self, request: Request) -> Result<Reply, AskError> {
+    pub(crate) async fn request(&mut self, request: Request) -> Result<Reply, AskError> {
         self.send(request.encode()?).await?;
-        self.answer().await
+        self.receive_reply().await
     }
 
     /// Sends a version 2 request. A node that does not support it replies with [`FailureKind::NotUnderstood`]
     /// and closes the connection.
-    pub(crate) async fn ask_later(&mut self, request: &LaterRequest) -> Result<LaterReply, AskError> {
+    pub(crate) async fn request_v2(&mut self, request: &RequestV2) -> Result<ReplyV2, AskError> {
         self.send(request.encode()?).await?;
-        timeout(ANSWER_TIMEOUT, self.next_later()).await.map_err(|_| AskError::TimedOut)?
+        timeout(REPLY_TIMEOUT, self.next_reply_v2()).await.map_err(|_| AskError::TimedOut)?
     }
 
-    async fn next_later(&mut self) -> Result<LaterReply, AskError> {
+    async fn next_reply_v2(&mut self) -> Result<ReplyV2, AskError> {
         let bytes = self.next_bytes().await?;
-        match LaterReply::decode(&bytes) {
+        match ReplyV2::decode(&bytes) {
             Ok(reply) => Ok(reply),
-            Err(WireError::Version { .. }) => read(&bytes).and(Err(AskError::Unexpected)),
+            Err(WireError::Version { .. }) => decode_reply(&bytes).and(Err(AskError::Unexpected)),
             Err(error) => Err(error.into()),
         }
     }
 
     async fn send(&mut self, bytes: Bytes) -> Result<(), AskError> {
-        let sent = timeout(ANSWER_TIMEOUT, self.channel.send(bytes)).await;
+        let sent = timeout(REPLY_TIMEOUT, self.channel.send(bytes)).await;
         match sent.map_err(|_| AskError::TimedOut)? {
             Ok(()) => Ok(()),
-            Err(_) if self.refusal().is_some() => Err(self.lost(AskError::Closed)),
+            Err(_) if self.refusal().is_some() => Err(self.refusal_or(AskError::Closed)),
             // A busy node replies and closes the connection without reading, so its reply may still be
             // readable.
-            Err(error) => match self.answer().await {
+            Err(error) => match self.receive_reply().await {
                 Err(AskError::Failed(failure)) => Err(failure.into()),
                 _ => Err(AskError::Broken(error)),
             },
         }
     }
 
-    async fn answer(&mut self) -> Result<Reply, AskError> {
-        timeout(ANSWER_TIMEOUT, self.next_reply()).await.map_err(|_| AskError::TimedOut)?
+    async fn receive_reply(&mut self) -> Result<Reply, AskError> {
+        timeout(REPLY_TIMEOUT, self.next_reply()).await.map_err(|_| AskError::TimedOut)?
     }
 
     async fn next_reply(&mut self) -> Result<Reply, AskError> {
-        read(&self.next_bytes().await?)
+        decode_reply(&self.next_bytes().await?)
     }
 
     async fn next_bytes(&mut self) -> Result<Bytes, AskError> {
         match self.channel.receive().await {
             Ok(Some(bytes)) => Ok(bytes),
-            Ok(None) => Err(self.lost(AskError::Closed)),
-            Err(error) => Err(self.lost(AskError::Broken(error))),
+            Ok(None) => Err(self.refusal_or(AskError::Closed)),
+            Err(error) => Err(self.refusal_or(AskError::Broken(error))),
         }
     }
 
@@ -243,16 +243,16 @@ impl Client {
     fn refusal(&self) -> Option<String> {
         match &self.target {
             Target::Network(operator) => operator.refusal(),
-            Target::Socket(_) | Target::Here(..) => None,
+            Target::Socket(_) | Target::InProcess(..) => None,
         }
     }
 
-    fn lost(&self, error: AskError) -> AskError {
+    fn refusal_or(&self, error: AskError) -> AskError {
         self.refusal().map_or(error, |why| AskError::Failed(Failure::new(FailureKind::Refused, why)))
     }
 }
 
-fn read(bytes: &[u8]) -> Result<Reply, AskError> {
+fn decode_reply(bytes: &[u8]) -> Result<Reply, AskError> {
     match Reply::decode(bytes)? {
         Reply::Failed(failure) => Err(failure.into()),
         reply => Ok(reply),

@@ -2,8 +2,8 @@
 
 use phalanx_mqtt::Rule;
 
-use crate::message::{LaterReply, LaterRequest};
-use crate::mqtt::{MqttAsked, MqttTold, ToldRule};
+use crate::message::{ReplyV2, RequestV2};
+use crate::mqtt::{MqttReply, MqttRequest, WireRule};
 use crate::{AskError, Client};
 
 impl Client {
@@ -12,7 +12,7 @@ impl Client {
     /// # Errors
     /// Returns an [`AskError`] if the request fails.
     pub async fn mqtt_password(&mut self, id: &str) -> Result<String, AskError> {
-        self.password(MqttAsked::Password(id.to_owned())).await
+        self.password(MqttRequest::Password(id.to_owned())).await
     }
 
     /// Returns the password of an MQTT user. It authenticates clients whose ID is empty, or starts with the
@@ -21,12 +21,12 @@ impl Client {
     /// # Errors
     /// Returns an [`AskError`] if the request fails.
     pub async fn mqtt_user_password(&mut self, user: &str) -> Result<String, AskError> {
-        self.password(MqttAsked::UserPassword(user.to_owned())).await
+        self.password(MqttRequest::UserPassword(user.to_owned())).await
     }
 
-    async fn password(&mut self, asked: MqttAsked) -> Result<String, AskError> {
-        match self.ask_about_mqtt(asked).await? {
-            MqttTold::Password(password) => Ok(password.0),
+    async fn password(&mut self, request: MqttRequest) -> Result<String, AskError> {
+        match self.request_mqtt(request).await? {
+            MqttReply::Password(password) => Ok(password.0),
             _ => Err(AskError::Unexpected),
         }
     }
@@ -38,12 +38,12 @@ impl Client {
     pub async fn topic_rules(&mut self) -> Result<Vec<Rule>, AskError> {
         let (mut all, mut after) = (Vec::new(), None);
         loop {
-            let MqttTold::Rules { rules, more } = self.ask_about_mqtt(MqttAsked::Rules { after }).await?
+            let MqttReply::Rules { rules, more } = self.request_mqtt(MqttRequest::Rules { after }).await?
             else {
                 return Err(AskError::Unexpected);
             };
             for rule in &rules {
-                all.push(rule.rule().map_err(|_| AskError::Unexpected)?);
+                all.push(rule.to_rule().map_err(|_| AskError::Unexpected)?);
             }
             after = rules.into_iter().next_back();
             if !more || after.is_none() {
@@ -57,9 +57,9 @@ impl Client {
     /// # Errors
     /// Returns an [`AskError`] if the request fails.
     pub async fn allow_topics(&mut self, rule: &Rule) -> Result<(), AskError> {
-        let rule = ToldRule::of(rule).ok_or(AskError::Unexpected)?;
-        match self.ask_about_mqtt(MqttAsked::Allow(rule)).await? {
-            MqttTold::Done => Ok(()),
+        let rule = WireRule::from_rule(rule).ok_or(AskError::Unexpected)?;
+        match self.request_mqtt(MqttRequest::Allow(rule)).await? {
+            MqttReply::Done => Ok(()),
             _ => Err(AskError::Unexpected),
         }
     }
@@ -69,16 +69,16 @@ impl Client {
     /// # Errors
     /// Returns an [`AskError`] if the request fails.
     pub async fn revoke_topics(&mut self, rule: &Rule) -> Result<bool, AskError> {
-        let rule = ToldRule::of(rule).ok_or(AskError::Unexpected)?;
-        match self.ask_about_mqtt(MqttAsked::Revoke(rule)).await? {
-            MqttTold::Removed(was_there) => Ok(was_there),
+        let rule = WireRule::from_rule(rule).ok_or(AskError::Unexpected)?;
+        match self.request_mqtt(MqttRequest::Revoke(rule)).await? {
+            MqttReply::Removed(existed) => Ok(existed),
             _ => Err(AskError::Unexpected),
         }
     }
 
-    async fn ask_about_mqtt(&mut self, asked: MqttAsked) -> Result<MqttTold, AskError> {
-        match self.ask_later(&LaterRequest::Mqtt(asked)).await? {
-            LaterReply::Mqtt(told) => Ok(told),
+    async fn request_mqtt(&mut self, request: MqttRequest) -> Result<MqttReply, AskError> {
+        match self.request_v2(&RequestV2::Mqtt(request)).await? {
+            ReplyV2::Mqtt(reply) => Ok(reply),
             _ => Err(AskError::Unexpected),
         }
     }

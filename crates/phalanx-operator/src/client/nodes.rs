@@ -3,7 +3,7 @@
 use phalanx::{Address, Labels, NodeId};
 use tokio::time::timeout;
 
-use super::{ANSWER_TIMEOUT, Target};
+use super::{REPLY_TIMEOUT, Target};
 use crate::{AskError, Client, Joined, NodeDetails, Nodes, Reply, Request};
 
 impl Client {
@@ -12,19 +12,21 @@ impl Client {
     /// # Errors
     /// Returns an [`AskError`] if the request fails.
     pub async fn nodes(&mut self) -> Result<Nodes, AskError> {
-        if let Target::Here(door, visitor) = &self.target {
-            return timeout(ANSWER_TIMEOUT, door.nodes(visitor)).await.map_err(|_| AskError::TimedOut)?;
+        if let Target::InProcess(listener, user) = &self.target {
+            return timeout(REPLY_TIMEOUT, listener.nodes(user)).await.map_err(|_| AskError::TimedOut)?;
         }
         let mut all = Nodes::default();
-        let mut reply = self.ask(Request::Nodes).await?;
+        let mut reply = self.request(Request::Nodes).await?;
         loop {
-            let Reply::Nodes { nodes, silent, more } = reply else { return Err(AskError::Unexpected) };
+            let Reply::Nodes { nodes, silent: unreachable, more } = reply else {
+                return Err(AskError::Unexpected);
+            };
             all.nodes.extend(nodes);
-            all.silent.extend(silent);
+            all.silent.extend(unreachable);
             if !more {
                 return Ok(all);
             }
-            reply = self.answer().await?;
+            reply = self.receive_reply().await?;
         }
     }
 
@@ -33,7 +35,7 @@ impl Client {
     /// # Errors
     /// Returns an [`AskError`] if the request fails or the node does not exist.
     pub async fn node(&mut self, node: NodeId) -> Result<NodeDetails, AskError> {
-        match self.ask(Request::Node(node)).await? {
+        match self.request(Request::Node(node)).await? {
             Reply::Node(details) => Ok(*details),
             _ => Err(AskError::Unexpected),
         }
@@ -45,7 +47,7 @@ impl Client {
     /// # Errors
     /// Returns an [`AskError`] if the request fails.
     pub async fn join(&mut self, addresses: Vec<Address>) -> Result<Vec<Joined>, AskError> {
-        match self.ask(Request::Join(addresses)).await? {
+        match self.request(Request::Join(addresses)).await? {
             Reply::Joined(joined) => Ok(joined),
             _ => Err(AskError::Unexpected),
         }
@@ -56,7 +58,7 @@ impl Client {
     /// # Errors
     /// Returns an [`AskError`] if the request fails.
     pub async fn remove(&mut self, node: NodeId) -> Result<(), AskError> {
-        self.done(Request::Remove(node)).await
+        self.execute(Request::Remove(node)).await
     }
 
     /// Makes the control nodes forget a disconnected worker that will not return.
@@ -64,7 +66,7 @@ impl Client {
     /// # Errors
     /// Returns an [`AskError`] if the request fails.
     pub async fn forget(&mut self, node: NodeId) -> Result<(), AskError> {
-        self.done(Request::Forget(node)).await
+        self.execute(Request::Forget(node)).await
     }
 
     /// Sets a worker's labels permanently, as `Control::set_labels` does. `None` removes the override, so
@@ -73,6 +75,6 @@ impl Client {
     /// # Errors
     /// Returns an [`AskError`] if the request fails.
     pub async fn set_labels(&mut self, node: NodeId, labels: Option<Labels>) -> Result<(), AskError> {
-        self.done(Request::SetLabels { node, labels }).await
+        self.execute(Request::SetLabels { node, labels }).await
     }
 }

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use phalanx::{NodeId, OperatorToken, Rights};
+use phalanx::{NodeId, OperatorToken, Permissions};
 
-use crate::message::{LaterReply, LaterRequest};
-use crate::tokens::{TokensAsked, TokensTold};
+use crate::message::{ReplyV2, RequestV2};
+use crate::tokens::{TokenReply, TokenRequest};
 use crate::{AskError, Client};
 
 impl Client {
@@ -17,10 +17,10 @@ impl Client {
     /// [`NotUnderstood`](crate::FailureKind::NotUnderstood) if the node is too old to support tokens.
     pub async fn make_token(
         &mut self,
-        rights: Option<Rights>,
+        permissions: Option<Permissions>,
         life: Duration,
     ) -> Result<(String, OperatorToken), AskError> {
-        self.ask_for_token(TokensAsked::Own { rights, life_ms: milliseconds(life) }).await
+        self.request_token(TokenRequest::Own { permissions, lifetime_ms: milliseconds(life) }).await
     }
 
     /// Like [`make_token`](Self::make_token), but creates the token for another operator.
@@ -30,15 +30,16 @@ impl Client {
     pub async fn make_token_of(
         &mut self,
         name: NodeId,
-        rights: Rights,
+        permissions: Permissions,
         life: Duration,
     ) -> Result<(String, OperatorToken), AskError> {
-        self.ask_for_token(TokensAsked::Of { name, rights, life_ms: milliseconds(life) }).await
+        self.request_token(TokenRequest::ForOperator { name, permissions, lifetime_ms: milliseconds(life) })
+            .await
     }
 
-    async fn ask_for_token(&mut self, asked: TokensAsked) -> Result<(String, OperatorToken), AskError> {
-        match self.ask_later(&LaterRequest::Tokens(asked)).await? {
-            LaterReply::Tokens(TokensTold::Made { text, token }) => Ok((text, token)),
+    async fn request_token(&mut self, request: TokenRequest) -> Result<(String, OperatorToken), AskError> {
+        match self.request_v2(&RequestV2::Tokens(request)).await? {
+            ReplyV2::Tokens(TokenReply::Created { text, token }) => Ok((text, token)),
             _ => Err(AskError::Unexpected),
         }
     }

@@ -2,8 +2,8 @@
 
 use phalanx_topics::{Filter, TopicName};
 
-use crate::message::{LaterReply, LaterRequest};
-use crate::topics::{Publication, ToldMessage, TopicsAsked, TopicsTold};
+use crate::message::{ReplyV2, RequestV2};
+use crate::topics::{Publication, ToldMessage, TopicReply, TopicRequest};
 use crate::{AskError, Client};
 
 /// A stream of the messages published on subscribed topics. Dropping it closes the connection.
@@ -18,8 +18,8 @@ impl MessageStream {
     /// # Errors
     /// Returns an [`AskError`] if the stream fails. No more messages follow.
     pub async fn next(&mut self) -> Result<Option<ToldMessage>, AskError> {
-        match self.client.next_later().await {
-            Ok(LaterReply::Topics(TopicsTold::Message(message))) => Ok(Some(message)),
+        match self.client.next_reply_v2().await {
+            Ok(ReplyV2::Topics(TopicReply::Message(message))) => Ok(Some(message)),
             Ok(_) => Err(AskError::Unexpected),
             Err(AskError::Closed) => Ok(None),
             Err(error) => Err(error),
@@ -36,8 +36,8 @@ impl Client {
     /// # Errors
     /// Returns an [`AskError`] if the request fails.
     pub async fn publish_on_topic(&mut self, publication: Publication) -> Result<(), AskError> {
-        match self.ask_about_topics(TopicsAsked::Publish(publication)).await? {
-            TopicsTold::Done => Ok(()),
+        match self.request_topics(TopicRequest::Publish(publication)).await? {
+            TopicReply::Done => Ok(()),
             _ => Err(AskError::Unexpected),
         }
     }
@@ -49,8 +49,8 @@ impl Client {
     /// # Errors
     /// Returns an [`AskError`] if the request fails.
     pub async fn messages(mut self, filters: Vec<Filter>) -> Result<MessageStream, AskError> {
-        match self.ask_about_topics(TopicsAsked::Subscribe(filters)).await? {
-            TopicsTold::Done => Ok(MessageStream { client: self }),
+        match self.request_topics(TopicRequest::Subscribe(filters)).await? {
+            TopicReply::Done => Ok(MessageStream { client: self }),
             _ => Err(AskError::Unexpected),
         }
     }
@@ -65,15 +65,15 @@ impl Client {
         filter: Filter,
         after: Option<TopicName>,
     ) -> Result<Vec<ToldMessage>, AskError> {
-        match self.ask_about_topics(TopicsAsked::Retained { filter, after }).await? {
-            TopicsTold::Retained(messages) => Ok(messages),
+        match self.request_topics(TopicRequest::Retained { filter, after }).await? {
+            TopicReply::Retained(messages) => Ok(messages),
             _ => Err(AskError::Unexpected),
         }
     }
 
-    async fn ask_about_topics(&mut self, asked: TopicsAsked) -> Result<TopicsTold, AskError> {
-        match self.ask_later(&LaterRequest::Topics(asked)).await? {
-            LaterReply::Topics(told) => Ok(told),
+    async fn request_topics(&mut self, request: TopicRequest) -> Result<TopicReply, AskError> {
+        match self.request_v2(&RequestV2::Topics(request)).await? {
+            ReplyV2::Topics(reply) => Ok(reply),
             _ => Err(AskError::Unexpected),
         }
     }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Facts, Finding, named};
+use super::{Facts, Finding, name_list};
 use crate::{Formation, Liveness};
 
 /// Reports a cluster that has not formed because expected control nodes are missing.
@@ -12,32 +12,32 @@ pub(super) fn formation(facts: &Facts) -> Vec<Finding> {
         Formation::Formed => return Vec::new(),
         Formation::Forming { seen, expected } | Formation::GaveUp { seen, expected } => (seen, expected),
     };
-    let words = format!("The cluster has not formed: {seen} of {expected} control nodes have joined.");
+    let description = format!("The cluster has not formed: {seen} of {expected} control nodes have joined.");
     let remedy = "Start the remaining control nodes. If they are running, use `phalanx discover` to check \
          whether this node finds them.";
-    vec![Finding::new("not-formed", Vec::new(), words, remedy)]
+    vec![Finding::new("not-formed", Vec::new(), description, remedy)]
 }
 
 /// Reports control nodes that cannot reach a majority.
 pub(super) fn majority(facts: &Facts) -> Vec<Finding> {
-    let mut cut_off = facts.nodes_where("phalanx_majority", &[], |sum| sum == 0.0);
-    if cut_off.is_empty()
+    let mut minority = facts.nodes_where("phalanx_majority", &[], |sum| sum == 0.0);
+    if minority.is_empty()
         && let (Some(control), Some(status)) = (facts.control(), &facts.status)
         && !control.majority
     {
-        cut_off.push(status.node.node.to_string());
+        minority.push(status.node.node.to_string());
     }
-    if cut_off.is_empty() {
+    if minority.is_empty() {
         return Vec::new();
     }
-    let words = format!(
+    let description = format!(
         "A majority of the control nodes is unreachable from {}. These nodes do not move workers or \
          schedule jobs.",
-        named(&cut_off)
+        name_list(&minority)
     );
     let remedy = "Start the control nodes that are down, or repair the network between them. Use `phalanx \
          remove` for any that will not return.";
-    vec![Finding::new("no-majority", cut_off, words, remedy)]
+    vec![Finding::new("no-majority", minority, description, remedy)]
 }
 
 /// Reports control nodes that are down.
@@ -48,9 +48,9 @@ pub(super) fn members(facts: &Facts) -> Vec<Finding> {
     if down.is_empty() {
         return Vec::new();
     }
-    let words = format!("These control nodes are down: {}.", named(&down));
+    let description = format!("These control nodes are down: {}.", name_list(&down));
     let remedy = "Restart them, or remove them with `phalanx remove`.";
-    vec![Finding::new("control-node-down", down, words, remedy)]
+    vec![Finding::new("control-node-down", down, description, remedy)]
 }
 
 /// Reports pairs of control nodes that both respond but have no link to each other. A link shows as a
@@ -76,11 +76,11 @@ pub(super) fn links(facts: &Facts) -> Vec<Finding> {
     if pairs.is_empty() {
         return Vec::new();
     }
-    let words =
-        format!("These control nodes are running, but have no link to each other: {}.", named(&pairs));
+    let description =
+        format!("These control nodes are running, but have no link to each other: {}.", name_list(&pairs));
     let remedy = "Check the firewall and the routes between them, and their advertised addresses. Until then, calls between \
          them depend on a third control node as a relay.";
-    vec![Finding::new("control-link-down", about.into_iter().collect(), words, remedy)]
+    vec![Finding::new("control-link-down", about.into_iter().collect(), description, remedy)]
 }
 
 /// Reports discovery strategies that fail.
@@ -93,13 +93,13 @@ pub(super) fn discovery(facts: &Facts) -> Vec<Finding> {
     if errors.is_empty() && failing.is_empty() {
         return Vec::new();
     }
-    let words = match &errors[..] {
-        [] => format!("Discovery is failing on {}.", named(&failing)),
+    let description = match &errors[..] {
+        [] => format!("Discovery is failing on {}.", name_list(&failing)),
         errors => format!("Discovery is failing: {}.", errors.join("; ")),
     };
     let remedy =
         "Test the strategy's address with `phalanx discover`, which shows each query and its response.";
-    vec![Finding::new("discovery-fails", failing, words, remedy)]
+    vec![Finding::new("discovery-fails", failing, description, remedy)]
 }
 
 /// Reports handshakes that were refused because of a wrong secret.
@@ -108,11 +108,13 @@ pub(super) fn secrets(facts: &Facts) -> Vec<Finding> {
     if refusing.is_empty() {
         return Vec::new();
     }
-    let words =
-        format!("Nodes or operators with the wrong secret have tried to connect to {}.", named(&refusing));
+    let description = format!(
+        "Nodes or operators with the wrong secret have tried to connect to {}.",
+        name_list(&refusing)
+    );
     let remedy =
         "Find their addresses in the logs of these nodes. Give them this cluster's secret, or block them.";
-    vec![Finding::new("wrong-secret", refusing, words, remedy).past()]
+    vec![Finding::new("wrong-secret", refusing, description, remedy).past()]
 }
 
 /// Reports control nodes whose clock is off by ten minutes or more.
@@ -126,16 +128,16 @@ pub(super) fn clocks(facts: &Facts) -> Vec<Finding> {
     if wrong.is_empty() {
         return Vec::new();
     }
-    let by = |(node, minutes): (&String, &i64)| {
+    let describe = |(node, minutes): (&String, &i64)| {
         let side = if *minutes > 0 { "ahead" } else { "behind" };
         format!("{node} is {} minutes {side}", minutes.unsigned_abs())
     };
-    let words = format!(
+    let description = format!(
         "The clocks of the control nodes differ: {}.",
-        wrong.iter().map(by).collect::<Vec<_>>().join(", ")
+        wrong.iter().map(describe).collect::<Vec<_>>().join(", ")
     );
     let remedy = "Correct the wrong clock, and keep it synchronized with a time service such as NTP.";
-    vec![Finding::new("clocks-apart", wrong.into_keys().collect(), words, remedy)]
+    vec![Finding::new("clocks-apart", wrong.into_keys().collect(), description, remedy)]
 }
 
 /// Reports a cluster whose nodes run different versions.
@@ -151,13 +153,13 @@ pub(super) fn versions(facts: &Facts) -> Vec<Finding> {
     }
     let Some((newest, _)) = nodes.last_key_value().filter(|_| nodes.len() > 1) else { return Vec::new() };
     let newest = *newest;
-    let of_version = |(version, nodes): (&&str, &Vec<String>)| format!("{version} on {}", named(nodes));
-    let words = format!(
+    let describe = |(version, nodes): (&&str, &Vec<String>)| format!("{version} on {}", name_list(nodes));
+    let description = format!(
         "Nodes are running different versions: {}.",
-        nodes.iter().map(of_version).collect::<Vec<_>>().join("; ")
+        nodes.iter().map(describe).collect::<Vec<_>>().join("; ")
     );
     let older = nodes.into_iter().filter(|(version, _)| *version != newest).flat_map(|(_, nodes)| nodes);
     let remedy = "This is normal during an upgrade. Finish the upgrade: features of the newer version are \
          unavailable until all nodes run it.";
-    vec![Finding::new("mixed-versions", older.collect(), words, remedy)]
+    vec![Finding::new("mixed-versions", older.collect(), description, remedy)]
 }

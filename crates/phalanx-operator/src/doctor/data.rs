@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::facts::number;
-use super::{Facts, Finding, named};
+use super::{Facts, Finding, name_list};
 
 /// Returns the sets for which any control node reports a nonzero value of the metric `name`.
 fn sets(facts: &Facts, name: &str) -> BTreeSet<String> {
@@ -18,13 +18,13 @@ pub(super) fn unavailable(facts: &Facts) -> Vec<Finding> {
     if sets.is_empty() {
         return Vec::new();
     }
-    let words = format!(
+    let description = format!(
         "These data sets have unavailable shards, so lists fail and reads may be stale: {}.",
-        named(&sets)
+        name_list(&sets)
     );
     let remedy = "Bring back the workers that `phalanx data show SET` lists as not responding. If their data is \
          permanently lost, run `phalanx data accept-loss SET`.";
-    vec![Finding::new("data-unavailable", sets, words, remedy)]
+    vec![Finding::new("data-unavailable", sets, description, remedy)]
 }
 
 /// Reports sets that workers hold but the control nodes have no record of.
@@ -33,43 +33,46 @@ pub(super) fn orphaned(facts: &Facts) -> Vec<Finding> {
     if sets.is_empty() {
         return Vec::new();
     }
-    let words = format!("Workers hold data sets that the control nodes have no record of: {}.", named(&sets));
+    let description =
+        format!("Workers hold data sets that the control nodes have no record of: {}.", name_list(&sets));
     let remedy =
         "List them with `phalanx data adopt`, and make one usable again with `phalanx data adopt SET`.";
-    vec![Finding::new("data-orphaned", sets, words, remedy)]
+    vec![Finding::new("data-orphaned", sets, description, remedy)]
 }
 
 /// Reports sets with replicas that no worker has capacity for.
-pub(super) fn without_room(facts: &Facts) -> Vec<Finding> {
+pub(super) fn without_capacity(facts: &Facts) -> Vec<Finding> {
     let sets: Vec<String> = sets(facts, "phalanx_data_parts_without_room").into_iter().collect();
     if sets.is_empty() {
         return Vec::new();
     }
-    let words = format!(
+    let description = format!(
         "The workers do not have enough capacity for all replicas of these data sets: {}.",
-        named(&sets)
+        name_list(&sets)
     );
     let remedy = "Start another worker with `[drivers.data]`, raise `bytes-max`, or remove data. `phalanx data \
          show` lists the affected shards.";
-    vec![Finding::new("data-without-room", sets, words, remedy)]
+    vec![Finding::new("data-without-room", sets, description, remedy)]
 }
 
 /// Reports sets that have too few replicas and are being repaired.
-pub(super) fn short(facts: &Facts) -> Vec<Finding> {
+pub(super) fn under_replicated(facts: &Facts) -> Vec<Finding> {
     let mut reported = sets(facts, "phalanx_data_parts_without_room");
     reported.extend(sets(facts, "phalanx_data_shards_unavailable"));
-    let short: Vec<String> =
+    let under_replicated: Vec<String> =
         sets(facts, "phalanx_data_parts_short").into_iter().filter(|set| !reported.contains(set)).collect();
-    if short.is_empty() {
+    if under_replicated.is_empty() {
         return Vec::new();
     }
-    let mut words =
-        format!("These data sets have fewer replicas than their policy requires: {}.", named(&short));
+    let mut description = format!(
+        "These data sets have fewer replicas than their policy requires: {}.",
+        name_list(&under_replicated)
+    );
     let filling: f64 = facts.sums("phalanx_data_replicas_filling", &[]).values().sum();
     if filling > 0.0 {
-        words = format!("{words} Replicas being filled: {filling}.");
+        description = format!("{description} Replicas being filled: {filling}.");
     }
     let remedy = "Wait until the missing worker returns, or other workers have rebuilt its replicas. `phalanx \
          data show` reports the progress.";
-    vec![Finding::new("data-short", short, words, remedy)]
+    vec![Finding::new("data-short", under_replicated, description, remedy)]
 }

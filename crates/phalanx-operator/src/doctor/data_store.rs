@@ -1,13 +1,13 @@
 //! Checks the health of the workers' data stores.
 
-use super::{Facts, Finding, named};
+use super::{Facts, Finding, name_list};
 
 /// Reports damaged objects, lost indexes, and stores that are full or unavailable.
 pub(super) fn damage(facts: &Facts) -> Vec<Finding> {
     let finding = |metric: &str, code: &str, problem: &str, remedy: &str| {
         let nodes = facts.nodes_where(metric, &[], |value| value > 0.0);
-        let words = format!("{problem} on {}.", named(&nodes));
-        (!nodes.is_empty()).then(|| Finding::new(code, nodes, words, remedy))
+        let description = format!("{problem} on {}.", name_list(&nodes));
+        (!nodes.is_empty()).then(|| Finding::new(code, nodes, description, remedy))
     };
     let unavailable = finding(
         "phalanx_data_store_unavailable",

@@ -80,9 +80,9 @@ impl Facts {
         &self,
         name: &str,
         labels: &[&str],
-        holds: impl Fn(f64) -> bool,
+        predicate: impl Fn(f64) -> bool,
     ) -> Vec<String> {
-        let sums = self.sums(name, labels).into_iter().filter(|(_, sum)| holds(*sum));
+        let sums = self.sums(name, labels).into_iter().filter(|(_, sum)| predicate(*sum));
         sums.map(|(node, _)| node.to_string()).collect()
     }
 }

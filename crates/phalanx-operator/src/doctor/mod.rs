@@ -29,8 +29,8 @@ pub struct Finding {
 }
 
 impl Finding {
-    fn new(code: &str, about: Vec<String>, words: String, remedy: &str) -> Self {
-        Self { code: code.to_owned(), about, is_past: false, words, remedy: remedy.to_owned() }
+    fn new(code: &str, about: Vec<String>, description: String, remedy: &str) -> Self {
+        Self { code: code.to_owned(), about, is_past: false, words: description, remedy: remedy.to_owned() }
     }
 
     fn past(self) -> Self {
@@ -52,16 +52,16 @@ const RULES: &[Rule] = &[
     cluster::clocks,
     cluster::versions,
     nodes::notices,
-    nodes::silent,
+    nodes::unresponsive,
     nodes::full_disks,
     nodes::store_errors,
     work::missing_workers,
-    work::short_jobs,
+    work::unhealthy_jobs,
     data::unavailable,
     data::orphaned,
     data_store::damage,
-    data::without_room,
-    data::short,
+    data::without_capacity,
+    data::under_replicated,
     work::blocking_handlers,
     work::lost_events,
 ];
@@ -75,7 +75,7 @@ pub fn examine(facts: &Facts) -> Vec<Finding> {
 }
 
 /// Joins the first five names with commas, and appends the number of the remaining ones.
-fn named(names: &[String]) -> String {
+fn name_list(names: &[String]) -> String {
     const NAMED_MAX: usize = 5;
     let some = names.iter().take(NAMED_MAX).cloned().collect::<Vec<_>>().join(", ");
     match names.len().saturating_sub(NAMED_MAX) {

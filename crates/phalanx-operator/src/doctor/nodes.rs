@@ -1,9 +1,9 @@
 //! Checks the health of individual nodes.
 
-use super::{Facts, Finding, named};
+use super::{Facts, Finding, name_list};
 
 /// The usage ratio at which a disk counts as full.
-const FULL: f64 = 0.95;
+const DISK_FULL_RATIO: f64 = 0.95;
 
 /// Reports the notices of the queried node.
 pub(super) fn notices(facts: &Facts) -> Vec<Finding> {
@@ -29,26 +29,29 @@ pub(super) fn notices(facts: &Facts) -> Vec<Finding> {
 }
 
 /// Reports control nodes that are considered alive but did not respond.
-pub(super) fn silent(facts: &Facts) -> Vec<Finding> {
-    let silent: Vec<String> = facts.silent.iter().map(ToString::to_string).collect();
-    if silent.is_empty() {
+pub(super) fn unresponsive(facts: &Facts) -> Vec<Finding> {
+    let unresponsive: Vec<String> = facts.silent.iter().map(ToString::to_string).collect();
+    if unresponsive.is_empty() {
         return Vec::new();
     }
-    let words = format!("These control nodes are considered alive, but did not respond: {}.", named(&silent));
+    let description = format!(
+        "These control nodes are considered alive, but did not respond: {}.",
+        name_list(&unresponsive)
+    );
     let remedy =
         "Check whether they are overloaded (`phalanx top`), and whether the network is dropping packets.";
-    vec![Finding::new("control-node-silent", silent, words, remedy)]
+    vec![Finding::new("control-node-silent", unresponsive, description, remedy)]
 }
 
 /// Reports nodes whose disk is nearly full.
 pub(super) fn full_disks(facts: &Facts) -> Vec<Finding> {
-    let full = facts.nodes_where("phalanx_usage_ratio", &["disk"], |share| share >= FULL);
+    let full = facts.nodes_where("phalanx_usage_ratio", &["disk"], |ratio| ratio >= DISK_FULL_RATIO);
     if full.is_empty() {
         return Vec::new();
     }
-    let words = format!("The disk is nearly full on {}.", named(&full));
+    let description = format!("The disk is nearly full on {}.", name_list(&full));
     let remedy = "Free disk space. On a full disk the node cannot persist its state, and programs fail.";
-    vec![Finding::new("disk-full", full, words, remedy)]
+    vec![Finding::new("disk-full", full, description, remedy)]
 }
 
 /// Reports nodes on which a write to the store has failed.
@@ -57,8 +60,8 @@ pub(super) fn store_errors(facts: &Facts) -> Vec<Finding> {
     if failing.is_empty() {
         return Vec::new();
     }
-    let words = format!("Writes to the store have failed on {}.", named(&failing));
+    let description = format!("Writes to the store have failed on {}.", name_list(&failing));
     let remedy =
         "Check the node's disk. Run `phalanx status` on the node to see whether writes are still failing.";
-    vec![Finding::new("store-errors", failing, words, remedy).past()]
+    vec![Finding::new("store-errors", failing, description, remedy).past()]
 }

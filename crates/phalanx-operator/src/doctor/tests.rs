@@ -52,7 +52,7 @@ fn member(name: &str) -> Member {
 }
 
 /// Returns the facts of a healthy cluster with two control nodes, a worker and a job.
-fn well() -> Facts {
+fn healthy() -> Facts {
     let strategy = StrategyStatus { name: "dns".into(), found: 2, error: None };
     let control = ControlStatus {
         cluster_id: "x".into(),
@@ -90,7 +90,7 @@ fn well() -> Facts {
 }
 
 /// Sets the value of a node's metric.
-fn tell(facts: &mut Facts, node: &str, name: &str, value: f64) {
+fn set_metric(facts: &mut Facts, node: &str, name: &str, value: f64) {
     let families = facts.metrics.get_mut(&id(node)).unwrap();
     let family = families.iter_mut().find(|family| family.name == name).expect(name);
     family.series[0].value = MetricValue::Number(value);
@@ -104,9 +104,9 @@ fn control(facts: &mut Facts) -> &mut ControlStatus {
 }
 
 /// Injects a fault into a healthy cluster, and returns the only finding.
-fn found(breaks: impl FnOnce(&mut Facts)) -> Finding {
-    let mut facts = well();
-    breaks(&mut facts);
+fn single_finding(inject: impl FnOnce(&mut Facts)) -> Finding {
+    let mut facts = healthy();
+    inject(&mut facts);
     let mut findings = examine(&facts);
     assert_eq!(findings.len(), 1, "{findings:#?}");
     let finding = findings.remove(0);
@@ -115,115 +115,125 @@ fn found(breaks: impl FnOnce(&mut Facts)) -> Finding {
 }
 
 /// Injects a fault, and returns the code and subjects of its finding, which must be current.
-fn fault(breaks: impl FnOnce(&mut Facts)) -> (String, Vec<String>) {
-    let finding = found(breaks);
+fn fault(inject: impl FnOnce(&mut Facts)) -> (String, Vec<String>) {
+    let finding = single_finding(inject);
     assert!(!finding.is_past);
     (finding.code, finding.about)
 }
 
-fn is(code: &str, about: &[&str]) -> (String, Vec<String>) {
+fn expected(code: &str, about: &[&str]) -> (String, Vec<String>) {
     (code.to_owned(), about.iter().map(|name| (*name).to_owned()).collect())
 }
 
 #[test]
-fn a_cluster_that_is_well_has_no_fault() {
-    assert_eq!(examine(&well()), []);
+fn healthy_cluster_has_no_findings() {
+    assert_eq!(examine(&healthy()), []);
     assert_eq!(examine(&Facts::default()), [], "absent facts yield no findings");
 }
 
 #[test]
-fn faults_between_control_nodes_are_found() {
+fn control_node_problems_are_reported() {
     let forming = Formation::Forming { seen: 1, expected: 3 };
-    assert_eq!(fault(|facts| control(facts).formation = forming), is("not-formed", &[]));
-    assert_eq!(fault(|facts| tell(facts, "c2", "phalanx_majority", 0.0)), is("no-majority", &["c2"]));
+    assert_eq!(fault(|facts| control(facts).formation = forming), expected("not-formed", &[]));
+    assert_eq!(
+        fault(|facts| set_metric(facts, "c2", "phalanx_majority", 0.0)),
+        expected("no-majority", &["c2"])
+    );
     let down = |facts: &mut Facts| control(facts).members[1].liveness = Liveness::Down;
-    assert_eq!(fault(down), is("control-node-down", &["c2"]));
-    let finding = found(|facts| control(facts).discovery[0].error = Some("no such name".into()));
+    assert_eq!(fault(down), expected("control-node-down", &["c2"]));
+    let finding = single_finding(|facts| control(facts).discovery[0].error = Some("no such name".into()));
     assert_eq!(
         (finding.code.as_str(), finding.words.contains("dns: no such name")),
         ("discovery-fails", true)
     );
-    let behind = |facts: &mut Facts| tell(facts, "c1", "phalanx_clock_ahead_seconds", -1_200.0);
-    assert!(found(behind).words.contains("c1 is 20 minutes behind"));
-    assert_eq!(fault(behind), is("clocks-apart", &["c1"]));
+    let behind = |facts: &mut Facts| set_metric(facts, "c1", "phalanx_clock_ahead_seconds", -1_200.0);
+    assert!(single_finding(behind).words.contains("c1 is 20 minutes behind"));
+    assert_eq!(fault(behind), expected("clocks-apart", &["c1"]));
     let older = |facts: &mut Facts| {
         facts.metrics.insert(id("w1"), metrics("0.1.9", false));
     };
-    assert_eq!(fault(older), is("mixed-versions", &["w1"]));
-    let silent = |facts: &mut Facts| facts.silent.push(id("c2"));
-    assert_eq!(fault(silent), is("control-node-silent", &["c2"]));
+    assert_eq!(fault(older), expected("mixed-versions", &["w1"]));
+    let unresponsive = |facts: &mut Facts| facts.silent.push(id("c2"));
+    assert_eq!(fault(unresponsive), expected("control-node-silent", &["c2"]));
 }
 
 #[test]
-fn a_missing_link_between_two_running_control_nodes_is_found() {
+fn missing_link_between_running_control_nodes_is_reported() {
     let link = |facts: &mut Facts, node: &str, peer: &str| {
         let round_trip = gauge("phalanx_peer_round_trip_seconds", &[("peer", peer)], 0.001);
         facts.metrics.get_mut(&id(node)).unwrap().push(round_trip);
     };
     let bridged = |facts: &mut Facts| ["c1", "c2", "w1"].into_iter().for_each(|node| link(facts, node, "c3"));
-    assert_eq!(fault(bridged), is("control-link-down", &["c1", "c2"]));
-    let mut facts = well();
+    assert_eq!(fault(bridged), expected("control-link-down", &["c1", "c2"]));
+    let mut facts = healthy();
     link(&mut facts, "c1", "c2");
     link(&mut facts, "c2", "c3");
     assert_eq!(examine(&facts), [], "the link came up between the two responses");
 }
 
 #[test]
-fn faults_of_nodes_and_their_work_are_found() {
+fn node_job_and_data_problems_are_reported() {
     let notice = NodeNotice {
         kind: "store-behind".into(),
         since_unix_ms: 1,
         text: "changes are not stored: full".into(),
     };
-    assert_eq!(fault(|facts| facts.notices.push(notice)), is("store-behind", &["c1"]));
-    assert_eq!(fault(|facts| tell(facts, "w1", "phalanx_usage_ratio", 0.97)), is("disk-full", &["w1"]));
+    assert_eq!(fault(|facts| facts.notices.push(notice)), expected("store-behind", &["c1"]));
+    assert_eq!(
+        fault(|facts| set_metric(facts, "w1", "phalanx_usage_ratio", 0.97)),
+        expected("disk-full", &["w1"])
+    );
     let missing = |facts: &mut Facts| facts.missing.push(MissingNode::new(id("w2"), 1, id("c1")));
-    assert_eq!(fault(missing), is("workers-missing", &["w2"]));
+    assert_eq!(fault(missing), expected("workers-missing", &["w2"]));
     let short = |facts: &mut Facts| {
         facts.jobs[0].job.running = 1;
         facts.jobs[0].job.status = "degraded".into();
         facts.jobs[0].waits = Some("no worker has the label gpu".into());
     };
-    assert_eq!(fault(short), is("job-short", &["web"]));
-    assert!(found(short).words.contains("1 of 3 instances are running: no worker has the label gpu"));
+    assert_eq!(fault(short), expected("job-short", &["web"]));
+    assert!(
+        single_finding(short).words.contains("1 of 3 instances are running: no worker has the label gpu")
+    );
     for (status, code) in [("failed", "job-failed"), ("paused", "job-update-paused")] {
         let stuck = |facts: &mut Facts| {
             facts.jobs[0].job.status = status.into();
             facts.jobs[0].waits = Some("instance [0] exited with code 1".into());
         };
-        assert_eq!(fault(stuck), is(code, &["web"]));
+        assert_eq!(fault(stuck), expected(code, &["web"]));
     }
-    let blocked = |facts: &mut Facts| tell(facts, "w1", "phalanx_user_threads_spare", 2.0);
-    assert_eq!(fault(blocked), is("handlers-block", &["w1"]));
-    let short = |facts: &mut Facts| tell(facts, "c2", "phalanx_data_parts_short", 5.0);
-    assert_eq!(fault(short), is("data-short", &["photos"]));
+    let blocked = |facts: &mut Facts| set_metric(facts, "w1", "phalanx_user_threads_spare", 2.0);
+    assert_eq!(fault(blocked), expected("handlers-block", &["w1"]));
+    let short = |facts: &mut Facts| set_metric(facts, "c2", "phalanx_data_parts_short", 5.0);
+    assert_eq!(fault(short), expected("data-short", &["photos"]));
     let full = |facts: &mut Facts| {
         short(facts);
-        tell(facts, "c2", "phalanx_data_parts_without_room", 5.0);
+        set_metric(facts, "c2", "phalanx_data_parts_without_room", 5.0);
     };
-    assert_eq!(fault(full), is("data-without-room", &["photos"]));
+    assert_eq!(fault(full), expected("data-without-room", &["photos"]));
     let unavailable = |facts: &mut Facts| {
         short(facts);
-        tell(facts, "c2", "phalanx_data_shards_unavailable", 5.0);
+        set_metric(facts, "c2", "phalanx_data_shards_unavailable", 5.0);
     };
-    assert_eq!(fault(unavailable), is("data-unavailable", &["photos"]));
+    assert_eq!(fault(unavailable), expected("data-unavailable", &["photos"]));
     let orphaned = |facts: &mut Facts| facts.orphaned_sets.push("films".parse().unwrap());
-    assert_eq!(fault(orphaned), is("data-orphaned", &["films"]));
+    assert_eq!(fault(orphaned), expected("data-orphaned", &["films"]));
 }
 
 #[test]
-fn what_may_be_over_says_so_and_comes_last() {
-    let secret = |facts: &mut Facts| tell(facts, "c2", "phalanx_handshakes_refused_total", 7.0);
-    let lost = |facts: &mut Facts| tell(facts, "w1", "phalanx_events_lost_total", 7.0);
-    let store = |facts: &mut Facts| tell(facts, "c1", "phalanx_store_errors_total", 1.0);
-    for (finding, code) in
-        [(found(secret), "wrong-secret"), (found(lost), "events-lost"), (found(store), "store-errors")]
-    {
+fn past_problems_are_marked_and_sorted_last() {
+    let secret = |facts: &mut Facts| set_metric(facts, "c2", "phalanx_handshakes_refused_total", 7.0);
+    let lost = |facts: &mut Facts| set_metric(facts, "w1", "phalanx_events_lost_total", 7.0);
+    let store = |facts: &mut Facts| set_metric(facts, "c1", "phalanx_store_errors_total", 1.0);
+    for (finding, code) in [
+        (single_finding(secret), "wrong-secret"),
+        (single_finding(lost), "events-lost"),
+        (single_finding(store), "store-errors"),
+    ] {
         assert_eq!((finding.code.as_str(), finding.is_past), (code, true));
     }
-    let mut facts = well();
+    let mut facts = healthy();
     secret(&mut facts);
-    tell(&mut facts, "w1", "phalanx_user_threads_spare", 2.0);
+    set_metric(&mut facts, "w1", "phalanx_user_threads_spare", 2.0);
     let codes: Vec<String> = examine(&facts).into_iter().map(|finding| finding.code).collect();
     assert_eq!(codes, ["handlers-block", "wrong-secret"]);
 }

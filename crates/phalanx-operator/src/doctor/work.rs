@@ -1,6 +1,6 @@
 //! Checks for missing workers, unhealthy jobs and overloaded handlers.
 
-use super::{Facts, Finding, JobFacts, named};
+use super::{Facts, Finding, JobFacts, name_list};
 
 /// Reports workers that disconnected without leaving gracefully.
 pub(super) fn missing_workers(facts: &Facts) -> Vec<Finding> {
@@ -8,25 +8,26 @@ pub(super) fn missing_workers(facts: &Facts) -> Vec<Finding> {
     if missing.is_empty() {
         return Vec::new();
     }
-    let words =
-        format!("These workers disconnected unexpectedly and have not returned: {}.", named(&missing));
+    let description =
+        format!("These workers disconnected unexpectedly and have not returned: {}.", name_list(&missing));
     let remedy = "Restart them, or repair the network to them. Use `phalanx node forget` for any that will not \
          return.";
-    vec![Finding::new("workers-missing", missing, words, remedy)]
+    vec![Finding::new("workers-missing", missing, description, remedy)]
 }
 
 /// Reports jobs that lack instances, have failed, or have a paused update.
-pub(super) fn short_jobs(facts: &Facts) -> Vec<Finding> {
+pub(super) fn unhealthy_jobs(facts: &Facts) -> Vec<Finding> {
     let finding = |JobFacts { job, waits }: &JobFacts| {
         let name = &job.name;
         let why = waits.as_ref().map_or_else(String::new, |waits| format!(": {waits}"));
-        let (code, words, remedy) = match job.status.as_str() {
+        let (code, description, remedy) = match job.status.as_str() {
             "placing" | "degraded" => {
                 let wanted = job.desired.map_or_else(|| "its per-node".to_owned(), |count| count.to_string());
-                let words = format!("Job {name}: {} of {wanted} instances are running{why}.", job.running);
+                let description =
+                    format!("Job {name}: {} of {wanted} instances are running{why}.", job.running);
                 (
                     "job-short",
-                    words,
+                    description,
                     format!("Run `phalanx job describe {name}` to see each instance and its last error."),
                 )
             }
@@ -44,7 +45,7 @@ pub(super) fn short_jobs(facts: &Facts) -> Vec<Finding> {
             }
             _ => return None,
         };
-        Some(Finding::new(code, vec![name.to_string()], words, &remedy))
+        Some(Finding::new(code, vec![name.to_string()], description, &remedy))
     };
     facts.jobs.iter().filter_map(finding).collect()
 }
@@ -55,9 +56,9 @@ pub(super) fn blocking_handlers(facts: &Facts) -> Vec<Finding> {
     if blocked.is_empty() {
         return Vec::new();
     }
-    let words = format!("Handlers are blocking all application threads on {}.", named(&blocked));
+    let description = format!("Handlers are blocking all application threads on {}.", name_list(&blocked));
     let remedy = "Ask the developers of these handlers to move blocking work to a separate thread.";
-    vec![Finding::new("handlers-block", blocked, words, remedy)]
+    vec![Finding::new("handlers-block", blocked, description, remedy)]
 }
 
 /// Reports task events that were dropped because an outbox was full.
@@ -66,10 +67,10 @@ pub(super) fn lost_events(facts: &Facts) -> Vec<Finding> {
     if losing.is_empty() {
         return Vec::new();
     }
-    let words = format!(
+    let description = format!(
         "Task events were dropped on {}, because tasks emitted them faster than they were handled.",
-        named(&losing)
+        name_list(&losing)
     );
     let remedy = "Make the tasks emit fewer events, or make the event handlers faster.";
-    vec![Finding::new("events-lost", losing, words, remedy).past()]
+    vec![Finding::new("events-lost", losing, description, remedy).past()]
 }

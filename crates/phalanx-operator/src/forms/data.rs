@@ -21,9 +21,9 @@ pub fn entry(entry: &Entry) -> Value {
 /// Returns the JSON view of an object, including its name.
 #[must_use]
 pub fn object(name: &ObjectName, of: &Entry) -> Value {
-    let mut form = entry(of);
-    form["name"] = name.as_str().into();
-    form
+    let mut view = entry(of);
+    view["name"] = name.as_str().into();
+    view
 }
 
 /// Returns the JSON view of a set and its replication policy.
@@ -43,64 +43,64 @@ pub fn set(name: &SetName, policy: &Policy) -> Value {
 
 /// The totals of one worker's replicas of a set.
 #[derive(Default)]
-struct Share {
-    parts: usize,
+struct WorkerTotals {
+    shards: usize,
     leaving: usize,
     behind: usize,
     filling: usize,
     damaged: u64,
     objects: u64,
     bytes: u64,
-    answers: bool,
+    responds: bool,
 }
 
-fn shares(shards: &[ShardHealth]) -> BTreeMap<&NodeId, Share> {
-    let mut shares: BTreeMap<&NodeId, Share> = BTreeMap::new();
+fn worker_totals(shards: &[ShardHealth]) -> BTreeMap<&NodeId, WorkerTotals> {
+    let mut worker_totals: BTreeMap<&NodeId, WorkerTotals> = BTreeMap::new();
     for shard in shards {
         let sum = shard.size().sum;
         for replica in &shard.replicas {
-            let share = shares.entry(&replica.worker).or_default();
-            share.answers = replica.state.is_some();
-            share.parts += usize::from(replica.is_present);
-            share.leaving += usize::from(!replica.is_present);
-            share.behind += usize::from(replica.is_present && share.answers && replica.size.sum != sum);
-            share.filling += usize::from(replica.is_present && replica.is_filling());
-            share.damaged += replica.damaged;
-            share.objects += replica.size.objects;
-            share.bytes += replica.size.bytes;
+            let totals = worker_totals.entry(&replica.worker).or_default();
+            totals.responds = replica.state.is_some();
+            totals.shards += usize::from(replica.is_present);
+            totals.leaving += usize::from(!replica.is_present);
+            totals.behind += usize::from(replica.is_present && totals.responds && replica.size.sum != sum);
+            totals.filling += usize::from(replica.is_present && replica.is_filling());
+            totals.damaged += replica.damaged;
+            totals.objects += replica.size.objects;
+            totals.bytes += replica.size.bytes;
         }
     }
-    shares
+    worker_totals
 }
 
 /// Returns the JSON view of a set's health, with the totals of each worker's replicas.
 #[must_use]
 pub fn health(name: &SetName, health: &SetHealth) -> Value {
     let SetHealth { policy, shards, .. } = health;
-    let worker = |(worker, share): (&NodeId, Share)| {
+    let worker = |(worker, totals): (&NodeId, WorkerTotals)| {
         json!({
-            "node": worker.as_str(), "parts": share.parts, "leaving": share.leaving, "behind": share.behind,
-            "filling": share.filling, "damaged": share.damaged, "objects": share.objects, "bytes": share.bytes,
-            "answers": share.answers,
+            "node": worker.as_str(), "parts": totals.shards, "leaving": totals.leaving, "behind": totals.behind,
+            "filling": totals.filling, "damaged": totals.damaged, "objects": totals.objects, "bytes": totals.bytes,
+            "answers": totals.responds,
         })
     };
     let complete =
         shards.iter().filter(|shard| shard.complete_replicas() >= usize::from(policy.copies)).count();
     let unavailable: Vec<u8> = health.unavailable().map(|shard| shard.part.number()).collect();
-    let mut form = set(name, policy);
-    form["state"] = match (unavailable.is_empty(), complete == shards.len()) {
+    let mut view = set(name, policy);
+    view["state"] = match (unavailable.is_empty(), complete == shards.len()) {
         (false, _) => "unavailable",
         (true, false) => "degraded",
         (true, true) => "healthy",
     }
     .into();
-    form["objects"] = shards.iter().map(|shard| shard.size().objects).sum::<u64>().into();
-    form["bytes"] = shards.iter().map(|shard| shard.size().bytes).sum::<u64>().into();
-    form["parts"] = shards.len().into();
-    form["parts_whole"] = complete.into();
-    form["unavailable"] = unavailable.into();
-    form["workers"] = shares(shards).into_iter().map(worker).collect();
-    form
+    view["objects"] = shards.iter().map(|shard| shard.size().objects).sum::<u64>().into();
+    view["bytes"] = shards.iter().map(|shard| shard.size().bytes).sum::<u64>().into();
+    view["parts"] = shards.len().into();
+    view["parts_whole"] = complete.into();
+    view["unavailable"] = unavailable.into();
+    view["workers"] = worker_totals(shards).into_iter().map(worker).collect();
+    view
 }
 
 /// Returns the JSON view of a set that workers hold but the control nodes have no record of.

@@ -3,7 +3,7 @@
 use phalanx::Boot;
 use serde_json::{Map, Value, json};
 
-use super::ending::{Ending, exit_told_in};
+use super::exit_status::{Ending, exit_told_in};
 use super::node::instance;
 use super::{add, hex, time, word};
 use crate::{EventKind, TaskTold, ToldEvent};
@@ -49,14 +49,14 @@ pub fn event(event: &ToldEvent) -> Value {
         }
         EventKind::Job { job, attempt, node, what, reason } => {
             let node = node.as_ref().map(|node| node.as_str());
-            let told = json!({"job": job, "attempt": attempt, "node": node, "what": what, "reason": reason});
-            with_exit(told, reason)
+            let view = json!({"job": job, "attempt": attempt, "node": node, "what": what, "reason": reason});
+            with_exit(view, reason)
         }
-        EventKind::TaskStarted(task) => task_told(task),
+        EventKind::TaskStarted(task) => task_json(task),
         EventKind::TaskStopped { task, state, reason } => {
-            let (mut stopped, ending) = (task_told(task), Ending::told(&task.class, *state, reason));
-            add(&mut stopped, json!({"state": ending.state, "reason": ending.words}));
-            with_exit(stopped, &ending.words)
+            let (mut stopped, status) = (task_json(task), Ending::told(&task.class, *state, reason));
+            add(&mut stopped, json!({"state": status.state, "reason": status.words}));
+            with_exit(stopped, &status.words)
         }
         EventKind::Expelled
         | EventKind::PartitionOccurred
@@ -69,12 +69,12 @@ pub fn event(event: &ToldEvent) -> Value {
 }
 
 /// Adds the exit code and signal that `description` contains to a JSON view.
-fn with_exit(mut told: Value, words: &str) -> Value {
-    add(&mut told, exit_told_in(words));
-    told
+fn with_exit(mut view: Value, description: &str) -> Value {
+    add(&mut view, exit_told_in(description));
+    view
 }
 
-fn task_told(task: &TaskTold) -> Value {
+fn task_json(task: &TaskTold) -> Value {
     json!({
         "node": task.node.as_str(),
         "task": task.task,
@@ -115,12 +115,12 @@ pub fn event_name(kind: &EventKind) -> &'static str {
 /// Returns the JSON view of an event, with the reporting node `by` under `told_by`. If `is_merged` is true,
 /// as for events from several nodes, an event without a `node` key gets its sender or the reporting node
 /// there.
-pub fn told_event(by: &Boot, event: &ToldEvent, names_tellers: bool) -> Value {
-    let mut form = self::event(event);
-    if names_tellers && form.get("node").is_none() {
+pub fn told_event(by: &Boot, event: &ToldEvent, is_merged: bool) -> Value {
+    let mut view = self::event(event);
+    if is_merged && view.get("node").is_none() {
         let about = if let EventKind::User { from, .. } = &event.kind { from } else { &by.node };
-        add(&mut form, json!({"node": about.as_str()}));
+        add(&mut view, json!({"node": about.as_str()}));
     }
-    add(&mut form, json!({"told_by": by.node.as_str()}));
-    form
+    add(&mut view, json!({"told_by": by.node.as_str()}));
+    view
 }

@@ -3,7 +3,7 @@
 use phalanx_placement::{Explanation, Verdict};
 use serde_json::{Value, json};
 
-use super::waiting::Waits;
+use super::wait_reason::Waits;
 
 /// Returns a worker's rank in the decision, starting at 1 for the best, or `None` if it is not ranked.
 pub fn place(explanation: &Explanation<'_>, node: &phalanx::NodeId) -> Option<usize> {

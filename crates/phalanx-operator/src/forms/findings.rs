@@ -7,8 +7,8 @@ use futures_util::{StreamExt, stream};
 use phalanx::{CallOptions, MetricFamily, NodeId, NodeMetrics};
 use serde_json::{Value, json};
 
-use super::trouble::Trouble;
-use super::waiting::reasons;
+use super::error::Trouble;
+use super::wait_reason::reasons;
 use crate::{Calls, Client, Facts, Finding, JobFacts, Liveness, Part};
 
 /// The maximum number of workers whose metrics are collected: enough to reveal a problem that affects all of
@@ -16,10 +16,10 @@ use crate::{Calls, Client, Facts, Finding, JobFacts, Liveness, Part};
 const WORKERS_MAX: usize = 256;
 
 /// The maximum number of nodes that are queried concurrently.
-const ASKED_MAX: usize = 16;
+const CONCURRENCY_MAX: usize = 16;
 
 /// The timeout for querying one node.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(5);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Collects diagnostic facts from the connected node, and through it from the other nodes. Facts that an
 /// older node cannot provide are omitted.
@@ -27,10 +27,10 @@ pub async fn gather(mut client: Client) -> Result<Facts, Trouble> {
     let mut facts = Facts::default();
     let status = client.status().await?;
     if let Part::Control(control) = &status.part {
-        let lives = |liveness| matches!(liveness, Liveness::Alive | Liveness::Suspect);
-        let members = control.members.iter().filter(|member| lives(member.liveness));
+        let is_live = |liveness| matches!(liveness, Liveness::Alive | Liveness::Suspect);
+        let members = control.members.iter().filter(|member| is_live(member.liveness));
         let controls: BTreeSet<NodeId> = members.map(|member| member.node.node.clone()).collect();
-        ask_all(&mut facts, &mut client, &controls).await?;
+        collect_metrics(&mut facts, &mut client, &controls).await?;
         let jobs = client.jobs().await?;
         let mut waits = reasons(&mut client, &jobs).await?;
         facts.jobs = jobs
@@ -49,14 +49,19 @@ pub async fn gather(mut client: Client) -> Result<Facts, Trouble> {
 
 /// Collects the metrics of the control nodes and of the first `WORKERS_MAX` workers, and the orphaned data
 /// sets.
-async fn ask_all(facts: &mut Facts, client: &mut Client, controls: &BTreeSet<NodeId>) -> Result<(), Trouble> {
+async fn collect_metrics(
+    facts: &mut Facts,
+    client: &mut Client,
+    controls: &BTreeSet<NodeId>,
+) -> Result<(), Trouble> {
     let calls = client.calls().await?;
     let nodes = client.nodes().await?.nodes.into_iter().map(|node| node.node);
     let workers = nodes.filter(|node| !controls.contains(node)).take(WORKERS_MAX);
     let nodes: Vec<NodeId> = controls.iter().cloned().chain(workers).collect();
-    let mut answers = stream::iter(nodes).map(|node| ask(&calls, node)).buffer_unordered(ASKED_MAX);
-    while let Some((node, answer)) = answers.next().await {
-        match answer {
+    let mut responses =
+        stream::iter(nodes).map(|node| query_metrics(&calls, node)).buffer_unordered(CONCURRENCY_MAX);
+    while let Some((node, response)) = responses.next().await {
+        match response {
             Some(metrics) => drop(facts.metrics.insert(node, metrics)),
             None if controls.contains(&node) => facts.silent.push(node),
             // The worker is, or will soon be, reported as missing.
@@ -64,7 +69,7 @@ async fn ask_all(facts: &mut Facts, client: &mut Client, controls: &BTreeSet<Nod
         }
     }
     // An older node does not support this request, and other findings cover a node that does not respond.
-    if let Ok(Ok(orphans)) = tokio::time::timeout(ANSWERED_WITHIN, calls.orphaned_data_sets()).await {
+    if let Ok(Ok(orphans)) = tokio::time::timeout(QUERY_TIMEOUT, calls.orphaned_data_sets()).await {
         facts.orphaned_sets = orphans.into_iter().map(|orphan| orphan.set).collect();
     }
     Ok(())
@@ -72,15 +77,15 @@ async fn ask_all(facts: &mut Facts, client: &mut Client, controls: &BTreeSet<Nod
 
 /// Returns a node's metrics: an empty list if the node is too old to have any, and `None` if it does not
 /// respond.
-async fn ask(calls: &Calls, node: NodeId) -> (NodeId, Option<Vec<MetricFamily>>) {
-    let options = CallOptions { deadline: ANSWERED_WITHIN, patience: ANSWERED_WITHIN, idempotent: true };
-    let answer = NodeMetrics::ask(&calls.worker(&node).with(options)).await;
-    let answer = match answer {
+async fn query_metrics(calls: &Calls, node: NodeId) -> (NodeId, Option<Vec<MetricFamily>>) {
+    let options = CallOptions { deadline: QUERY_TIMEOUT, patience: QUERY_TIMEOUT, idempotent: true };
+    let response = NodeMetrics::ask(&calls.worker(&node).with(options)).await;
+    let response = match response {
         Ok(metrics) => Some(metrics),
         Err(error) if error.is_of_other_version() => Some(Vec::new()),
         Err(_) => None,
     };
-    (node, answer)
+    (node, response)
 }
 
 /// Returns the JSON view of a finding.

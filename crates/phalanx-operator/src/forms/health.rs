@@ -11,7 +11,7 @@ pub fn health(spec: &JobSpec) -> Value {
 
     let Some(check) = super::job_file::check_of(spec) else { return Value::Null };
     let (command, port, http) = match &check.probe {
-        Probe::Command(words) => (Some(words), None, None),
+        Probe::Command(arguments) => (Some(arguments), None, None),
         Probe::Port(port) => (None, Some(*port), None),
         Probe::Http { port, path } => (None, None, Some(format!("{port}{path}"))),
         _ => (None, None, None),

@@ -10,18 +10,18 @@ use phalanx::{
 use serde_json::{Value, json};
 
 use super::add;
-use super::ending::exit_told_in;
+use super::exit_status::exit_told_in;
 use super::health::health;
 use super::program::program;
 use super::task_name::shown;
-use super::waiting::Waits;
+use super::wait_reason::Waits;
 use crate::{Calls, JobDetails, JobLine};
 
 /// The maximum number of tasks whose running time is queried: about as many as a person reads.
-const ASKED_MAX: usize = 64;
+const QUERIES_MAX: usize = 64;
 
 /// The timeout for querying one worker, so that an unreachable one does not delay the result.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The running time of each instance's task in milliseconds, as reported by its worker.
 pub type Ages = BTreeMap<InstanceName, u64>;
@@ -30,13 +30,13 @@ pub type Ages = BTreeMap<InstanceName, u64>;
 /// respond.
 pub async fn ages(calls: &Calls, instances: &[InstanceRecord]) -> Ages {
     let live = instances.iter().filter(|record| record.state.is_live());
-    let asking = live.take(ASKED_MAX).map(|record| async {
+    let queries = live.take(QUERIES_MAX).map(|record| async {
         let (place, task) = record.place.as_ref().zip(Jobs::task(record))?;
-        let options = CallOptions { deadline: ANSWER_TIMEOUT, ..CallOptions::default() };
+        let options = CallOptions { deadline: QUERY_TIMEOUT, ..CallOptions::default() };
         let details = calls.worker(&place.node).with(options).task_details(&task).await.ok()??;
         Some((record.instance.clone(), details.running_ms))
     });
-    join_all(asking).await.into_iter().flatten().collect()
+    join_all(queries).await.into_iter().flatten().collect()
 }
 
 /// Returns the JSON view of a job list.
@@ -59,7 +59,7 @@ pub fn job_row(job: &JobLine, waits: Option<&str>) -> Value {
 
 /// Returns the JSON view of a job's spec, status and instances.
 pub fn job(details: &JobDetails, ages: &Ages, waits: Option<&str>) -> Value {
-    let mut form = spec(&details.spec);
+    let mut view = spec(&details.spec);
     let instances = details.instances.iter().map(|record| instance(record, ages));
     let more = json!({
         "status": details.status,
@@ -67,8 +67,8 @@ pub fn job(details: &JobDetails, ages: &Ages, waits: Option<&str>) -> Value {
         "instances": instances.collect::<Vec<_>>(),
         "more": details.more,
     });
-    add(&mut form, more);
-    form
+    add(&mut view, more);
+    view
 }
 
 fn spec(spec: &JobSpec) -> Value {
@@ -134,7 +134,7 @@ fn instance(record: &InstanceRecord, ages: &Ages) -> Value {
 }
 
 fn ended(ended: &EndedAttempt) -> Value {
-    let mut form = json!({
+    let mut view = json!({
         "attempt": ended.attempt.0,
         "state": ended.state.to_string(),
         "node": ended.node.as_ref().map(|node| node.as_str()),
@@ -145,6 +145,6 @@ fn ended(ended: &EndedAttempt) -> Value {
         "reason": ended.reason,
         "last_lines": ended.last_lines,
     });
-    add(&mut form, exit_told_in(&ended.reason));
-    form
+    add(&mut view, exit_told_in(&ended.reason));
+    view
 }

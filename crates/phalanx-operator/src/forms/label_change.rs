@@ -11,9 +11,9 @@ use phalanx_base::{Item, ItemError, LabelsError};
 pub struct LabelChange {
     item: Option<String>,
     /// The key to change, or the label's name if there is neither an item nor a value.
-    word: String,
+    target: String,
     value: Option<String>,
-    takes_away: bool,
+    is_removal: bool,
 }
 
 /// The error for a text that is not a valid [`LabelChange`].
@@ -35,15 +35,15 @@ impl FromStr for LabelChange {
             Some((rest, value)) => (rest, Some(value.to_owned())),
             None => (text, None),
         };
-        let takes_away = value.is_none() && rest.ends_with('-');
-        let rest = if takes_away { &rest[..rest.len() - 1] } else { rest };
-        let (item, word) = match rest.split_once(';') {
-            Some((item, word)) => (Some(item.to_owned()), word.to_owned()),
+        let is_removal = value.is_none() && rest.ends_with('-');
+        let rest = if is_removal { &rest[..rest.len() - 1] } else { rest };
+        let (item, target) = match rest.split_once(';') {
+            Some((item, target)) => (Some(item.to_owned()), target.to_owned()),
             None => (None, rest.to_owned()),
         };
-        let is_named = !word.is_empty() && item.as_ref().is_none_or(|item| !item.is_empty());
-        match is_named && !word.contains([';', ',']) && !word.starts_with('-') {
-            true => Ok(Self { item, word, value, takes_away }),
+        let is_named = !target.is_empty() && item.as_ref().is_none_or(|item| !item.is_empty());
+        match is_named && !target.contains([';', ',']) && !target.starts_with('-') {
+            true => Ok(Self { item, target, value, is_removal }),
             false => Err(ChangeError(
                 "invalid label change: use NAME, KEY=VALUE, 'NAME;KEY=VALUE', NAME- or 'NAME;KEY-'",
             )),
@@ -52,18 +52,18 @@ impl FromStr for LabelChange {
 }
 
 /// Returns a copy of `item` with `key` set to `value`, adding the key if needed.
-fn with(item: &Item, key: &str, value: Option<&str>) -> Result<Item, ItemError> {
+fn with_key(item: &Item, key: &str, value: Option<&str>) -> Result<Item, ItemError> {
     let put = |item: Item, key: &str, value: Option<&str>| match value {
         Some(value) => item.with_value(key, value),
         None => item.with_key(key),
     };
-    let mut same = item.keys().map(|(own, had)| (own, if own == key { value } else { had }));
-    let changed = same.try_fold(Item::new(item.name())?, |item, (key, value)| put(item, key, value))?;
+    let mut entries = item.keys().map(|(own, old)| (own, if own == key { value } else { old }));
+    let changed = entries.try_fold(Item::new(item.name())?, |item, (key, value)| put(item, key, value))?;
     if item.has(key) { Ok(changed) } else { put(changed, key, value) }
 }
 
 /// Returns a copy of `item` without `key`.
-fn without(item: &Item, key: &str) -> Result<Item, ItemError> {
+fn without_key(item: &Item, key: &str) -> Result<Item, ItemError> {
     let mut kept = item.keys().filter(|(own, _)| *own != key);
     kept.try_fold(Item::new(item.name())?, |item, (key, value)| match value {
         Some(value) => item.with_value(key, value),
@@ -77,28 +77,33 @@ impl LabelChange {
     /// # Errors
     /// Fails if the resulting labels would be invalid or too many.
     pub fn apply(&self, mut labels: Labels) -> Result<Labels, String> {
-        let words = |error: ItemError| error.to_string();
-        if self.takes_away {
-            return self.take_away(labels).map_err(|error| error.to_string());
+        let to_message = |error: ItemError| error.to_string();
+        if self.is_removal {
+            return self.remove_from(labels).map_err(|error| error.to_string());
         }
         let changed = match (&self.item, &self.value) {
             (Some(name), value) => {
                 let item = labels.item(name).cloned().map_or_else(|| Item::new(name.as_str()), Ok);
-                vec![item.and_then(|item| with(&item, &self.word, value.as_deref())).map_err(words)?]
+                vec![
+                    item.and_then(|item| with_key(&item, &self.target, value.as_deref()))
+                        .map_err(to_message)?,
+                ]
             }
-            (None, None) if labels.item(&self.word).is_some() => Vec::new(),
-            (None, None) => vec![Item::new(self.word.as_str()).map_err(words)?],
+            (None, None) if labels.item(&self.target).is_some() => Vec::new(),
+            (None, None) => vec![Item::new(self.target.as_str()).map_err(to_message)?],
             (None, Some(value)) => {
-                let mut having: Vec<Item> =
-                    labels.items().iter().filter(|item| item.has(&self.word)).cloned().collect();
-                if having.is_empty() {
-                    let own =
-                        labels.item(&self.word).cloned().map_or_else(|| Item::new(self.word.as_str()), Ok);
-                    having.push(own.map_err(words)?);
+                let mut matching: Vec<Item> =
+                    labels.items().iter().filter(|item| item.has(&self.target)).cloned().collect();
+                if matching.is_empty() {
+                    let own = labels
+                        .item(&self.target)
+                        .cloned()
+                        .map_or_else(|| Item::new(self.target.as_str()), Ok);
+                    matching.push(own.map_err(to_message)?);
                 }
-                having
+                matching
                     .iter()
-                    .map(|item| with(item, &self.word, Some(value)).map_err(words))
+                    .map(|item| with_key(item, &self.target, Some(value)).map_err(to_message))
                     .collect::<Result<_, _>>()?
             }
         };
@@ -110,16 +115,20 @@ impl LabelChange {
 
     /// Removes the key from the named item. If no item is named, removes the label of that name, and the key
     /// of that name from every item.
-    fn take_away(&self, mut labels: Labels) -> Result<Labels, LabelsError> {
-        let is_meant = |item: &Item| self.item.as_ref().is_none_or(|name| name == item.name());
-        let having: Vec<Item> =
-            labels.items().iter().filter(|item| is_meant(item) && item.has(&self.word)).cloned().collect();
+    fn remove_from(&self, mut labels: Labels) -> Result<Labels, LabelsError> {
+        let is_selected = |item: &Item| self.item.as_ref().is_none_or(|name| name == item.name());
+        let matching: Vec<Item> = labels
+            .items()
+            .iter()
+            .filter(|item| is_selected(item) && item.has(&self.target))
+            .cloned()
+            .collect();
         if self.item.is_none() {
-            labels.remove(&self.word);
+            labels.remove(&self.target);
         }
-        for item in having.iter().filter(|item| self.item.is_some() || item.name() != self.word) {
+        for item in matching.iter().filter(|item| self.item.is_some() || item.name() != self.target) {
             // This cannot fail, because the item was valid with one more key.
-            if let Ok(item) = without(item, &self.word) {
+            if let Ok(item) = without_key(item, &self.target) {
                 labels.update(item)?;
             }
         }
@@ -132,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn labels_change_one_by_one() {
+    fn label_changes_are_parsed_and_applied() {
         for (before, change, after) in [
             ("", "gpu", "gpu"),
             ("gpu;a=1", "gpu", "gpu;a=1"),
@@ -154,8 +163,8 @@ mod tests {
             let labels = change.apply(before.parse().unwrap()).unwrap();
             assert_eq!(labels.to_string(), after, "{before} {change:?}");
         }
-        for wrong in ["", "-", "=a", ";a", "a;", "--gpu", "a;b;c", "a,b"] {
-            assert!(wrong.parse::<LabelChange>().is_err(), "{wrong}");
+        for invalid in ["", "-", "=a", ";a", "a;", "--gpu", "a;b;c", "a,b"] {
+            assert!(invalid.parse::<LabelChange>().is_err(), "{invalid}");
         }
     }
 }

@@ -13,13 +13,13 @@ struct Source {
     /// The time of the last event taken from this source. If the node's clock jumps back, later events are
     /// sorted at this time.
     unix_ms: u64,
-    is_over: bool,
+    is_ended: bool,
 }
 
 impl Merge {
     /// Adds a source for one node's events, and returns its index.
     pub fn source(&mut self) -> usize {
-        self.0.push(Source { waiting: VecDeque::new(), unix_ms: 0, is_over: false });
+        self.0.push(Source { waiting: VecDeque::new(), unix_ms: 0, is_ended: false });
         self.0.len() - 1
     }
 
@@ -30,12 +30,12 @@ impl Merge {
 
     /// Marks a source as having no more events.
     pub fn end(&mut self, source: usize) {
-        self.0[source].is_over = true;
+        self.0[source].is_ended = true;
     }
 
     /// Returns whether the merge needs more events from this source before it can continue.
     pub fn lacks(&self, source: usize) -> bool {
-        self.0[source].waiting.is_empty() && !self.0[source].is_over
+        self.0[source].waiting.is_empty() && !self.0[source].is_ended
     }
 
     /// Removes and returns the earliest event, with its source's index. Returns `None` if a source needs more
@@ -107,30 +107,30 @@ mod tests {
         ToldEvent { number, unix_ms, kind: EventKind::PartitionEnded }
     }
 
-    fn told(merge: &mut Merge) -> Vec<(usize, u64)> {
+    fn drain(merge: &mut Merge) -> Vec<(usize, u64)> {
         std::iter::from_fn(|| merge.take_next()).map(|(source, event)| (source, event.number)).collect()
     }
 
     #[test]
-    fn events_are_told_by_time_and_those_of_one_node_in_their_order() {
+    fn events_merge_by_time_and_keep_their_per_node_order() {
         let mut merge = Merge::default();
         let (one, other) = (merge.source(), merge.source());
         // This node's clock jumps back.
         merge.add(one, [event(1, 10), event(2, 50), event(3, 20), event(4, 60)]);
-        assert_eq!(told(&mut merge), [], "the other source may have an earlier event");
+        assert_eq!(drain(&mut merge), [], "the other source may have an earlier event");
         merge.add(other, [event(7, 15), event(8, 55)]);
-        assert_eq!(told(&mut merge), [(0, 1), (1, 7), (0, 2), (0, 3), (1, 8)]);
+        assert_eq!(drain(&mut merge), [(0, 1), (1, 7), (0, 2), (0, 3), (1, 8)]);
         assert!(merge.lacks(other) && !merge.lacks(one));
         merge.end(other);
-        assert_eq!(told(&mut merge), [(0, 4)]);
+        assert_eq!(drain(&mut merge), [(0, 4)]);
         merge.add(one, [event(5, 0)]);
         merge.end(one);
-        assert_eq!(told(&mut merge), [(0, 5)]);
+        assert_eq!(drain(&mut merge), [(0, 5)]);
         assert!(merge.take_next().is_none());
     }
 
     #[test]
-    fn a_window_opens_once_and_a_gap_belongs_to_what_follows() {
+    fn window_stays_open_and_gap_marker_goes_with_the_next_event() {
         let gap = || ToldEvent { number: 1, unix_ms: 99, kind: EventKind::Missed { count: 3 } };
         let shown = |from, events: Vec<ToldEvent>| -> Vec<(u64, u64)> {
             let mut window = Window::new(from);

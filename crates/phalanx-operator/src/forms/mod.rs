@@ -4,12 +4,12 @@
 //! This module is only for crates of this workspace at the same version. The JSON is stable across versions,
 //! but the Rust API is not.
 
-mod choice;
 pub mod data;
-mod ending;
+mod dedup;
+mod error;
 mod event;
+mod exit_status;
 mod explanation;
-mod finding;
 mod findings;
 mod health;
 mod job;
@@ -17,26 +17,26 @@ mod job_file;
 mod label_change;
 pub mod leaving;
 mod merge;
-mod nearest;
 mod node;
 #[cfg(any(feature = "process", feature = "docker"))]
 mod output;
+mod parse;
+mod placement;
 mod program;
-mod reading;
-mod repeats;
 #[cfg(test)]
 mod samples;
 mod signal_number;
 mod since;
 mod size;
 mod status;
+mod suggestion;
 mod task;
 mod task_end;
+mod task_lookup;
 mod task_name;
 mod task_row;
 mod topics;
-mod trouble;
-mod waiting;
+mod wait_reason;
 mod workers;
 
 use std::time::{Duration, UNIX_EPOCH};
@@ -46,11 +46,11 @@ use serde_json::Value;
 
 pub use phalanx_base::{TimeSpan, TimeSpanError};
 
-pub use choice::{By, Choice, Object, Percent, Preferred, Rank};
-pub use ending::{Ending, UNJUDGED, exit_told_in};
+pub use dedup::Repeats;
+pub use error::{Code, Trouble, code_of, told as reason_told};
 pub use event::{event, event_name, told_event};
+pub use exit_status::{Ending, UNJUDGED, exit_told_in};
 pub use explanation::{explanation, ordered, place};
-pub use finding::{ASKED_AT_ONCE_MAX, Listed, Which, asked, find, list, rows_of};
 pub use findings::{finding, gather};
 pub use health::{health, health_words};
 pub use job::{Ages, ages, job, job_row, jobs, when};
@@ -59,24 +59,24 @@ pub use job_file::{JobFile, file_of, job_of};
 pub use job_file::{MountWord, PortWord, PullWord};
 pub use label_change::{ChangeError, LabelChange};
 pub use merge::{Merge, Window};
-pub use nearest::{distance, nearest};
 pub use node::{Known, Rows, details, joined, last_seen, node, role, rows, usage};
 #[cfg(any(feature = "process", feature = "docker"))]
 pub use output::{Why, chunk_form, exit_form, gap_form};
+pub use parse::value_of;
+pub use placement::{By, Choice, Object, Percent, Preferred, Rank};
 pub use program::program;
-pub use reading::value_of;
-pub use repeats::Repeats;
 pub use signal_number::signal_number;
 pub use since::{Since, since};
 pub use size::{Size, SizeError};
 pub use status::status;
+pub use suggestion::{distance, nearest};
 pub use task::{more, state, task};
 pub use task_end::{ended_form, until_ended};
+pub use task_lookup::{ASKED_AT_ONCE_MAX, Listed, Which, asked, find, list, rows_of};
 pub use task_name::{TaskName, TaskNameError, shown};
 pub use task_row::{Row, task_row, tasks};
 pub use topics::{Filters, filters, message, qos_number, topics};
-pub use trouble::{Code, Trouble, code_of, told as reason_told};
-pub use waiting::{Waits, reason, reasons};
+pub use wait_reason::{Waits, reason, reasons};
 pub use workers::{Workers, class_of};
 
 /// Formats a node status as a single hyphenated word, such as `not-connected`.

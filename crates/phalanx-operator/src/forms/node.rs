@@ -45,9 +45,9 @@ impl<'a> Known<'a> {
     /// such as one of version 0.1.1. Its job classes show this.
     pub fn earlier_control(&self) -> Option<&'a NodeId> {
         let (worker, _) = (self.worker?, self.member?);
-        let answers =
+        let is_supported =
             worker.classes.iter().any(|class| class.split('/').next() == Some(OperatorQuestions::NAME));
-        (!answers).then_some(&worker.node)
+        (!is_supported).then_some(&worker.node)
     }
 
     /// Returns the node's state as a keyword: its worker status, else its liveness, else `not-connected` if

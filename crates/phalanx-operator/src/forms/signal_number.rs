@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn signals_have_names_and_numbers() {
+    fn signals_are_parsed_by_name_and_number() {
         assert_eq!(
             (signal_number("TERM"), signal_number("sigint"), signal_number("9")),
             (Ok(15), Ok(2), Ok(9))

@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn since_is_a_number_a_span_or_a_time() {
+    fn since_accepts_a_number_a_duration_or_a_time() {
         assert_eq!(since("17"), Ok(Since::Number(17)));
         assert_eq!(since("10m"), Ok(Since::Span(Duration::from_secs(600))));
         assert_eq!(since("1970-01-01T00:00:02Z"), Ok(Since::Time(2_000)));

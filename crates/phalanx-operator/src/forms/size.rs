@@ -7,7 +7,7 @@ use std::str::FromStr;
 const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
 
 /// The unit prefixes, smallest first.
-const LETTERS: [&str; 4] = ["k", "m", "g", "t"];
+const PREFIXES: [&str; 4] = ["k", "m", "g", "t"];
 
 /// A number of bytes.
 ///
@@ -45,43 +45,45 @@ impl FromStr for Size {
         if unit.starts_with(',') && !number.is_empty() {
             return Err(SizeError::Comma);
         }
-        let step = step(unit).ok_or_else(|| match unit.strip_suffix('b') {
-            Some(prefix) if step(prefix).is_some() => SizeError::Bits(format!("{number}{prefix}")),
+        let multiplier = unit_bytes(unit).ok_or_else(|| match unit.strip_suffix('b') {
+            Some(prefix) if unit_bytes(prefix).is_some() => SizeError::Bits(format!("{number}{prefix}")),
             _ => SizeError::Invalid,
         })?;
-        multiplied(number, step).map(Self)
+        multiply(number, multiplier).map(Self)
     }
 }
 
 /// Returns the number of bytes in `unit`, or `None` if it is not a unit of bytes.
-fn step(unit: &str) -> Option<u64> {
+fn unit_bytes(unit: &str) -> Option<u64> {
     // Only a lowercase `b` after an uppercase prefix means bits.
-    let is_of_bits = unit.ends_with('b') && unit.starts_with(|letter: char| letter.is_ascii_uppercase());
+    let is_bits = unit.ends_with('b') && unit.starts_with(|letter: char| letter.is_ascii_uppercase());
     let unit = unit.to_ascii_lowercase();
     if matches!(unit.as_str(), "" | "b" | "byte" | "bytes") {
         return Some(1);
     }
-    let power = 1 + LETTERS.iter().position(|letter| unit.starts_with(letter))?;
+    let power = 1 + PREFIXES.iter().position(|letter| unit.starts_with(letter))?;
     match &unit[1..] {
         "" | "i" => Some(1 << (10 * power)),
-        "ib" if !is_of_bits => Some(1 << (10 * power)),
-        "b" if !is_of_bits => Some(1_000_u64.pow(u32::try_from(power).ok()?)),
+        "ib" if !is_bits => Some(1 << (10 * power)),
+        "b" if !is_bits => Some(1_000_u64.pow(u32::try_from(power).ok()?)),
         _ => None,
     }
 }
 
 /// Multiplies a decimal number by the size of its unit, rounding down to whole bytes.
-fn multiplied(number: &str, step: u64) -> Result<u64, SizeError> {
-    let (whole, part) = number.split_once('.').unwrap_or((number, "0"));
+fn multiply(number: &str, multiplier: u64) -> Result<u64, SizeError> {
+    let (integer, fraction) = number.split_once('.').unwrap_or((number, "0"));
     // Eighteen digits are enough: thirteen resolve a TiB to one byte.
-    let is_part = (1..=18).contains(&part.len()) && part.bytes().all(|digit| digit.is_ascii_digit());
-    if !is_part || whole.is_empty() || (step == 1 && number.contains('.')) {
+    let is_fraction =
+        (1..=18).contains(&fraction.len()) && fraction.bytes().all(|digit| digit.is_ascii_digit());
+    if !is_fraction || integer.is_empty() || (multiplier == 1 && number.contains('.')) {
         return Err(SizeError::Invalid);
     }
-    let whole: u64 = whole.parse().map_err(|_| SizeError::TooLarge)?;
-    let tenths = 10_u128.pow(u32::try_from(part.len()).unwrap_or_default());
-    let part = part.parse::<u128>().map_err(|_| SizeError::Invalid)? * u128::from(step) / tenths;
-    let bytes = u128::from(whole) * u128::from(step) + part;
+    let integer: u64 = integer.parse().map_err(|_| SizeError::TooLarge)?;
+    let denominator = 10_u128.pow(u32::try_from(fraction.len()).unwrap_or_default());
+    let fraction =
+        fraction.parse::<u128>().map_err(|_| SizeError::Invalid)? * u128::from(multiplier) / denominator;
+    let bytes = u128::from(integer) * u128::from(multiplier) + fraction;
     u64::try_from(bytes).map_err(|_| SizeError::TooLarge)
 }
 
@@ -104,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_are_read_and_shown() {
+    fn sizes_are_parsed_and_formatted() {
         let read = |text: &str| text.parse::<Size>().map(|size| size.0);
         for (bytes, texts) in [
             (0, &["0", "0B"][..]),
@@ -126,8 +128,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_clear_is_refused_with_the_right_spelling() {
-        for (text, told) in [
+    fn invalid_size_is_rejected_with_the_correct_spelling() {
+        for (text, expected) in [
             ("8Mb", "write 8MB"),
             ("8Kib", "write 8KiB"),
             ("1,5GiB", "such as 1.5GiB"),
@@ -143,7 +145,7 @@ mod tests {
             ("1.2.3K", "such as 64KiB"),
         ] {
             let refused = text.parse::<Size>().unwrap_err().to_string();
-            assert!(refused.contains(told), "{text}: {refused}");
+            assert!(refused.contains(expected), "{text}: {refused}");
         }
     }
 }

@@ -3,7 +3,7 @@
 use phalanx::{NodeId, TaskDetails, TaskEnding, WorkerHandle};
 use serde_json::{Value, json};
 
-use super::ending::Ending;
+use super::exit_status::Ending;
 use super::task_name::shown;
 use super::{add, class};
 
@@ -11,9 +11,9 @@ use super::{add, class};
 pub async fn more(worker: &WorkerHandle, details: &TaskDetails) -> (Vec<String>, Option<Ending>) {
     // Ignore errors, so that the details already fetched are still shown.
     let note = worker.task_note(&details.task).await.unwrap_or_default();
-    let (program, told) = note.map(|note| (note.program, note.ending)).unwrap_or_default();
-    let ending = match (told, &details.end) {
-        (Some(told), _) => Some(told.into()),
+    let (program, reported) = note.map(|note| (note.program, note.ending)).unwrap_or_default();
+    let status = match (reported, &details.end) {
+        (Some(reported), _) => Some(reported.into()),
         (None, None) => None,
         // A worker of version 0.1.1 reports only the program's exit, and one of version 0.1.0 not even that.
         (None, Some(end)) => Some(match worker.task_exit(&details.task).await.unwrap_or_default() {
@@ -21,28 +21,28 @@ pub async fn more(worker: &WorkerHandle, details: &TaskDetails) -> (Vec<String>,
             None => Ending::told(&details.class.name, end.state(), &end.to_string()),
         }),
     };
-    (program, ending)
+    (program, status)
 }
 
 /// Returns a task's state as a keyword, preferring the state of its exit status.
-pub fn state(details: &TaskDetails, ending: Option<&Ending>) -> &'static str {
-    ending.map_or(details.state.as_str(), |ending| ending.state)
+pub fn state(details: &TaskDetails, status: Option<&Ending>) -> &'static str {
+    status.map_or(details.state.as_str(), |status| status.state)
 }
 
 /// Returns the JSON view of a task's details, command line and exit status.
-pub fn task(node: &NodeId, details: &TaskDetails, program: &[String], ending: Option<&Ending>) -> Value {
-    let mut form = json!({
+pub fn task(node: &NodeId, details: &TaskDetails, program: &[String], status: Option<&Ending>) -> Value {
+    let mut view = json!({
         "task": shown(node, &details.task),
         "node": node.as_str(),
         "class": class(&details.class),
         "program": program,
-        "state": state(details, ending),
+        "state": state(details, status),
         "instance": details.instance.as_ref().map(ToString::to_string),
         "running_ms": details.running_ms,
         "ended_ms_ago": details.ended_ms_ago,
-        "end": ending.map(|ending| &ending.words),
+        "end": status.map(|status| &status.words),
         "log": details.log,
     });
-    add(&mut form, Ending::exit_form(ending));
-    form
+    add(&mut view, Ending::exit_form(status));
+    view
 }

@@ -10,7 +10,7 @@ use super::{Ending, Trouble, add, more, shown};
 use crate::Calls;
 
 /// The interval between polls of a stopping task.
-const PAUSE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long to wait for a task beyond its grace period.
 const MARGIN: Duration = Duration::from_secs(10);
@@ -25,7 +25,7 @@ pub async fn until_ended(
     task: &TaskId,
     grace: Duration,
 ) -> Result<Option<Ending>, Trouble> {
-    let until = Instant::now() + grace + MARGIN;
+    let deadline = Instant::now() + grace + MARGIN;
     loop {
         match calls.worker(node).task_details(task).await? {
             None => return Ok(None),
@@ -34,22 +34,22 @@ pub async fn until_ended(
             }
             Some(_) => {}
         }
-        if Instant::now() >= until {
+        if Instant::now() >= deadline {
             let name = shown(node, task);
             return Err(Trouble::failed(format!(
                 "{name} has not ended: kill it with `phalanx task kill {name}`"
             )));
         }
-        sleep(PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Returns the JSON view of a finished task's exit status.
 #[must_use]
-pub fn ended_form(node: &NodeId, task: &TaskId, ending: Option<&Ending>) -> Value {
+pub fn ended_form(node: &NodeId, task: &TaskId, status: Option<&Ending>) -> Value {
     let unknown = "the task has ended, but its worker has no record of how";
-    let end = ending.map_or(unknown, |ending| &ending.words);
-    let mut form = json!({"task": shown(node, task), "state": ending.map(|ending| ending.state), "end": end});
-    add(&mut form, Ending::exit_form(ending));
-    form
+    let end = status.map_or(unknown, |status| &status.words);
+    let mut view = json!({"task": shown(node, task), "state": status.map(|status| status.state), "end": end});
+    add(&mut view, Ending::exit_form(status));
+    view
 }

@@ -45,8 +45,8 @@ impl FromStr for TaskName {
             Some((worker, rest)) => (Some(worker.parse().map_err(|_| TaskNameError)?), rest),
             None => (None, text),
         };
-        let is_letter = |letter: char| letter.is_ascii_alphanumeric() || "._-@#".contains(letter);
-        match (worker.is_some() || !rest.is_empty()) && rest.chars().all(is_letter) {
+        let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || "._-@#".contains(letter);
+        match (worker.is_some() || !rest.is_empty()) && rest.chars().all(is_allowed) {
             true => Ok(Self { worker, rest: rest.to_owned() }),
             false => Err(TaskNameError),
         }
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_shown_is_understood() {
+    fn displayed_name_and_its_abbreviations_match_the_task() {
         let (worker, task) = (id("worker-1"), task_id(7));
         let text = shown(&worker, &task);
         assert_eq!(text, "worker-1/control-1@1a2b#7");
@@ -130,9 +130,9 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_name_is_refused() {
-        for wrong in ["", "/7", "a b", "a/b/c", "worker-1/7\u{1b}", "ä"] {
-            assert_eq!(wrong.parse::<TaskName>(), Err(TaskNameError), "{wrong:?}");
+    fn invalid_names_are_rejected() {
+        for invalid in ["", "/7", "a b", "a/b/c", "worker-1/7\u{1b}", "ä"] {
+            assert_eq!(invalid.parse::<TaskName>(), Err(TaskNameError), "{invalid:?}");
         }
     }
 }

@@ -3,8 +3,8 @@
 use phalanx::{ClassId, EndSummary, EndedTask, NodeId, ProgramExit, TaskEnding, TaskId, TaskInfo, TaskNote};
 use serde_json::{Value, json};
 
-use super::ending::{Ending, UNJUDGED};
-use super::finding::Listed;
+use super::exit_status::{Ending, UNJUDGED};
+use super::task_lookup::Listed;
 use super::task_name::shown;
 use super::{add, class};
 
@@ -28,7 +28,7 @@ pub struct Row {
 impl Row {
     /// Returns whether the task has ended without its worker reporting whether its program succeeded.
     pub fn is_unjudged(&self) -> bool {
-        self.ended.as_ref().is_some_and(|(ending, _)| ending.state == UNJUDGED)
+        self.ended.as_ref().is_some_and(|(status, _)| status.state == UNJUDGED)
     }
 
     /// Returns the milliseconds since the task ended, or `None` while it runs.
@@ -38,18 +38,18 @@ impl Row {
 
     /// Updates the exit status of a finished task from its program's exit.
     pub fn judge(&mut self, exit: ProgramExit) {
-        if let Some((ending, _)) = &mut self.ended {
-            *ending = TaskEnding::new(&EndSummary::Done, Some(exit), None).into();
-            self.state = ending.state;
+        if let Some((status, _)) = &mut self.ended {
+            *status = TaskEnding::new(&EndSummary::Done, Some(exit), None).into();
+            self.state = status.state;
         }
     }
 
     /// Updates the row with the command line and exit status from the worker's note.
     pub fn note(&mut self, note: TaskNote) {
         self.program = note.program;
-        if let (Some(told), Some((ending, _))) = (note.ending, &mut self.ended) {
-            *ending = told.into();
-            self.state = ending.state;
+        if let (Some(reported), Some((status, _))) = (note.ending, &mut self.ended) {
+            *status = reported.into();
+            self.state = status.state;
         }
     }
 }
@@ -64,38 +64,38 @@ impl From<TaskInfo> for Row {
 
 impl From<EndedTask> for Row {
     fn from(task: EndedTask) -> Self {
-        let ending = Ending::told(&task.class.name, task.end.state(), &task.end.to_string());
+        let status = Ending::told(&task.class.name, task.end.state(), &task.end.to_string());
         Self {
             task: task.task,
             class: task.class,
-            state: ending.state,
+            state: status.state,
             instance: task.instance.map(|instance| instance.to_string()),
             program: Vec::new(),
-            ended: Some((ending, task.ended_ms_ago)),
+            ended: Some((status, task.ended_ms_ago)),
         }
     }
 }
 
 /// Returns the JSON view of a task list, with the nodes that did not respond.
 pub fn tasks(listed: &Listed) -> Value {
-    let silent: Vec<&str> = listed.silent.iter().map(|(node, _)| node.as_str()).collect();
+    let unreachable: Vec<&str> = listed.silent.iter().map(|(node, _)| node.as_str()).collect();
     let tasks: Vec<Value> = listed.tasks.iter().map(|(worker, row)| task_row(worker, row)).collect();
-    json!({"tasks": tasks, "silent": silent})
+    json!({"tasks": tasks, "silent": unreachable})
 }
 
 /// Returns the JSON view of one task in a list.
 pub fn task_row(worker: &NodeId, row: &Row) -> Value {
-    let ending = row.ended.as_ref().map(|(ending, _)| ending);
-    let mut form = json!({
+    let status = row.ended.as_ref().map(|(status, _)| status);
+    let mut view = json!({
         "task": shown(worker, &row.task),
         "node": worker.as_str(),
         "class": class(&row.class),
         "state": row.state,
         "instance": row.instance,
         "program": row.program,
-        "end": ending.map(|ending| &ending.words),
+        "end": status.map(|status| &status.words),
         "ended_ms_ago": row.ended.as_ref().map(|(_, ago)| ago),
     });
-    add(&mut form, Ending::exit_form(ending));
-    form
+    add(&mut view, Ending::exit_form(status));
+    view
 }

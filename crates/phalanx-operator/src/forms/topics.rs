@@ -14,9 +14,9 @@ pub type Filters<'a> = BTreeMap<&'a Filter, Vec<(&'a NodeId, u64)>>;
 
 /// Groups the subscriptions of all nodes by filter.
 #[must_use]
-pub fn filters(told: &[(NodeId, NodeTopics)]) -> Filters<'_> {
+pub fn filters(reports: &[(NodeId, NodeTopics)]) -> Filters<'_> {
     let mut filters = Filters::new();
-    for (node, topics) in told {
+    for (node, topics) in reports {
         for (filter, count) in &topics.filters {
             filters.entry(filter).or_default().push((node, *count));
         }
@@ -27,8 +27,8 @@ pub fn filters(told: &[(NodeId, NodeTopics)]) -> Filters<'_> {
 /// Returns the JSON view of the subscriptions, each control node's counters, and the nodes that did not
 /// respond.
 #[must_use]
-pub fn topics(told: &[(NodeId, NodeTopics)], silent: &[NodeId]) -> Value {
-    let filters = filters(told);
+pub fn topics(reports: &[(NodeId, NodeTopics)], unreachable: &[NodeId]) -> Value {
+    let filters = filters(reports);
     let filter = |(filter, nodes): (&&Filter, &Vec<(&NodeId, u64)>)| {
         json!({
             "filter": filter.as_str(),
@@ -37,14 +37,14 @@ pub fn topics(told: &[(NodeId, NodeTopics)], silent: &[NodeId]) -> Value {
         })
     };
     let node = |(node, topics): &(NodeId, NodeTopics)| {
-        let mut form = json!({"node": node.as_str()});
-        add(&mut form, json!(topics.figures));
-        form
+        let mut view = json!({"node": node.as_str()});
+        add(&mut view, json!(topics.figures));
+        view
     };
     json!({
         "filters": filters.iter().map(filter).collect::<Vec<_>>(),
-        "nodes": told.iter().map(node).collect::<Vec<_>>(),
-        "silent": silent.iter().map(NodeId::as_str).collect::<Vec<_>>(),
+        "nodes": reports.iter().map(node).collect::<Vec<_>>(),
+        "silent": unreachable.iter().map(NodeId::as_str).collect::<Vec<_>>(),
     })
 }
 

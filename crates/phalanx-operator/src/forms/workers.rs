@@ -4,14 +4,14 @@ use phalanx::{Metrics, NodeId, NodeStatus, Preferences, Requirements};
 use phalanx_base::Entropy;
 use phalanx_placement::{Class, Explanation, WorkerView, explain};
 
-use super::trouble::{Code, Trouble};
+use super::error::{Code, Trouble};
 use crate::{Node, Nodes};
 
 /// Parses a job class from `name/version`, the format in which workers list their classes.
 pub fn class_of(text: &str) -> Result<Class, &'static str> {
-    let wrong = "invalid class: use NAME/VERSION, such as process/1";
-    let (name, version) = text.rsplit_once('/').ok_or(wrong)?;
-    Ok(Class { name: name.to_owned(), version: version.parse().map_err(|_| wrong)? })
+    let invalid = "invalid class: use NAME/VERSION, such as process/1";
+    let (name, version) = text.rsplit_once('/').ok_or(invalid)?;
+    Ok(Class { name: name.to_owned(), version: version.parse().map_err(|_| invalid)? })
 }
 
 /// A snapshot of a cluster's workers, for making and explaining scheduling decisions.

@@ -11,7 +11,7 @@ use phalanx_operator::{AskError, Calls, Client, FailureKind, Operated, Server, S
 use tokio::time::timeout;
 
 /// The timeout for any step, generous enough for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A job class that adds numbers. Its task sums its commands and the lengths of incoming transfers. A fetch
 /// returns the note, repeated as many times as the sum.
@@ -74,7 +74,7 @@ impl JobHandler<Sum> for Sum {
 }
 
 struct Cluster {
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
     secret: Secret,
     controls: Vec<Control>,
     worker: Worker,
@@ -85,14 +85,14 @@ impl Cluster {
     /// Starts two control nodes and a worker, so that calls through one of the control nodes are forwarded.
     async fn start() -> Self {
         let secret = Secret::generate(&SystemEntropy::new());
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let (mut controls, mut servers) = (Vec::<Control>::new(), Vec::new());
         for name in ["control-1", "control-2"] {
             let builder = Control::builder("media", &secret).id(name).listen("127.0.0.1:0");
             let peers: Vec<_> = controls.iter().map(Control::local_addr).collect();
             let builder = builder.discover(StaticPeers::new(peers)).config(Config::local());
             let control = builder.start().await.unwrap();
-            let socket = Socket::bind(folder.path().join(format!("{name}.sock"))).await.unwrap();
+            let socket = Socket::bind(directory.path().join(format!("{name}.sock"))).await.unwrap();
             servers.push(Server::start(&control, Some(socket)));
             controls.push(control);
         }
@@ -105,12 +105,12 @@ impl Cluster {
             .start()
             .await
             .unwrap();
-        timeout(PATIENCE, worker.wait_for(NodeStatus::Ready)).await.unwrap();
-        Self { folder, secret, controls, worker, _servers: servers }
+        timeout(TIMEOUT, worker.wait_for(NodeStatus::Ready)).await.unwrap();
+        Self { directory, secret, controls, worker, _servers: servers }
     }
 
     async fn by_socket(&self, control: usize) -> Calls {
-        let path = self.folder.path().join(format!("{}.sock", self.controls[control].id()));
+        let path = self.directory.path().join(format!("{}.sock", self.controls[control].id()));
         Client::connect_socket(path).await.unwrap().calls().await.unwrap()
     }
 
@@ -125,7 +125,7 @@ fn worker() -> NodeId {
     NodeId::new("worker-1").unwrap()
 }
 
-async fn work(calls: &Calls) {
+async fn exercise_calls(calls: &Calls) {
     let worker = calls.worker(worker());
     assert_eq!(worker.request::<Sum>((2, 3)).await, Ok(5));
     assert_eq!(worker.request::<Sum>((u64::MAX - 1, 2)).await, Err(CallError::Failed("too much".into())));
@@ -159,22 +159,22 @@ async fn work(calls: &Calls) {
     task.stop(Duration::from_secs(5)).await.unwrap();
     assert_eq!(task.output().await, Err(TaskError::Failed("stopped".into())));
 
-    let nobody = calls.worker(NodeId::new("nobody").unwrap()).request::<Sum>((1, 1)).await;
-    assert_eq!(nobody, Err(CallError::NotExecuted(Reason::NotFound)));
+    let unknown = calls.worker(NodeId::new("nobody").unwrap()).request::<Sum>((1, 1)).await;
+    assert_eq!(unknown, Err(CallError::NotExecuted(Reason::NotFound)));
 }
 
 #[tokio::test]
-async fn typed_work_goes_through_any_control_node_by_socket_and_network() {
+async fn typed_calls_work_through_any_control_node_over_socket_and_network() {
     let cluster = Cluster::start().await;
     for control in [0, 1] {
-        timeout(2 * PATIENCE, work(&cluster.by_socket(control).await)).await.unwrap();
-        timeout(2 * PATIENCE, work(&cluster.by_network(control).await)).await.unwrap();
+        timeout(2 * TIMEOUT, exercise_calls(&cluster.by_socket(control).await)).await.unwrap();
+        timeout(2 * TIMEOUT, exercise_calls(&cluster.by_network(control).await)).await.unwrap();
     }
 }
 
 /// A worker tracks at most 1,024 callers, so gateway clients must not count as callers.
 #[tokio::test]
-async fn a_worker_takes_calls_of_any_number_of_programs() {
+async fn worker_accepts_calls_from_any_number_of_clients() {
     let cluster = Cluster::start().await;
     for number in 0..1_100 {
         let calls = cluster.by_socket(0).await;
@@ -183,28 +183,28 @@ async fn a_worker_takes_calls_of_any_number_of_programs() {
 }
 
 #[tokio::test]
-async fn a_call_that_was_dropped_is_cancelled_and_a_lost_gateway_fails_every_call() {
+async fn dropped_call_is_cancelled_and_lost_gateway_fails_every_call() {
     let cluster = Cluster::start().await;
     let calls = cluster.by_network(0).await;
     let waiting = calls.worker(worker());
     assert!(timeout(Duration::from_millis(200), waiting.request::<Sum>((u64::MAX, 0))).await.is_err());
     assert_eq!(waiting.request::<Sum>((1, 1)).await, Ok(2), "other calls still work");
 
-    let asked = tokio::spawn(async move { waiting.request::<Sum>((u64::MAX, 0)).await });
+    let pending = tokio::spawn(async move { waiting.request::<Sum>((u64::MAX, 0)).await });
     let after = calls.worker(worker());
     // The reply to this second request proves that the gateway has read the first.
     assert_eq!(after.request::<Sum>((1, 1)).await, Ok(2));
     cluster.controls[0].shutdown().await;
     drop(cluster);
-    let lost = timeout(PATIENCE, asked).await.unwrap().unwrap().unwrap_err();
+    let lost = timeout(TIMEOUT, pending).await.unwrap().unwrap().unwrap_err();
     assert!(matches!(lost, CallError::Unknown(_) | CallError::Aborted(_)), "{lost:?}");
-    assert!(timeout(PATIENCE, after.request::<Sum>((1, 1))).await.unwrap().is_err());
+    assert!(timeout(TIMEOUT, after.request::<Sum>((1, 1))).await.unwrap().is_err());
 }
 
 #[tokio::test]
-async fn a_worker_is_no_gateway() {
+async fn worker_refuses_to_act_as_a_gateway() {
     let cluster = Cluster::start().await;
-    let path = cluster.folder.path().join("worker.sock");
+    let path = cluster.directory.path().join("worker.sock");
     let operated = Operated::Worker { worker: cluster.worker.clone(), cluster: "media".into() };
     let _server = Server::start(operated, Some(Socket::bind(&path).await.unwrap()));
     let refused = Client::connect_socket(&path).await.unwrap().calls().await.map(drop).unwrap_err();
@@ -216,10 +216,10 @@ async fn a_worker_is_no_gateway() {
 }
 
 #[tokio::test]
-async fn a_job_is_made_looked_at_and_removed() {
+async fn job_is_created_inspected_and_removed() {
     use phalanx::{Count, JobName, Jobs};
     let cluster = Cluster::start().await;
-    let path = cluster.folder.path().join("control-1.sock");
+    let path = cluster.directory.path().join("control-1.sock");
     let mut client = Client::connect_socket(path).await.unwrap();
     let name: JobName = "sums".parse().unwrap();
     let spec = Jobs::spec::<Sum>(name.clone(), &7, Count::PerNode).unwrap();
@@ -234,7 +234,7 @@ async fn a_job_is_made_looked_at_and_removed() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    let (details, listed) = timeout(PATIENCE, runs).await.unwrap();
+    let (details, listed) = timeout(TIMEOUT, runs).await.unwrap();
     assert_eq!(details.instances[0].place.as_ref().unwrap().node, worker());
     assert_eq!((listed[0].running, listed[0].desired, listed[0].class.as_str()), (1, None, "sum/1"));
     client.remove_job(name.clone()).await.unwrap();
@@ -246,6 +246,6 @@ async fn a_job_is_made_looked_at_and_removed() {
             }
         }
     };
-    let gone = timeout(PATIENCE, gone).await.unwrap();
+    let gone = timeout(TIMEOUT, gone).await.unwrap();
     assert!(matches!(gone, AskError::Failed(failure) if failure.kind == FailureKind::NotFound));
 }

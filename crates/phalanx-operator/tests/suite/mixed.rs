@@ -16,7 +16,7 @@ use tokio::net::UnixStream;
 use tokio::time::timeout;
 
 /// The timeout for any step, generous enough for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A job class whose task reports that its program exited with the given code.
 struct Program;
@@ -44,7 +44,7 @@ impl JobHandler<Program> for Program {
 /// A cluster of two control nodes, the first limited to wire version 1. Each hosts one worker of each
 /// version.
 struct Mixed {
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
     secret: Secret,
     controls: Vec<Control>,
     workers: Vec<(u16, Worker)>,
@@ -56,7 +56,7 @@ const VERSIONS: [u16; 2] = [1, WireRange::SUPPORTED.max];
 impl Mixed {
     async fn start() -> Self {
         let secret = Secret::generate(&SystemEntropy::new());
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let (mut controls, mut servers) = (Vec::<Control>::new(), Vec::new());
         for wire in VERSIONS {
             let name = format!("control-{wire}");
@@ -64,7 +64,7 @@ impl Mixed {
             let builder = Control::builder("media", &secret).id(&name).listen("127.0.0.1:0").speaking(wire);
             let builder = builder.discover(StaticPeers::new(peers)).expected_controls(2);
             let control = builder.config(Config::local()).start().await.unwrap();
-            let socket = Socket::bind(folder.path().join(format!("{name}.sock"))).await.unwrap();
+            let socket = Socket::bind(directory.path().join(format!("{name}.sock"))).await.unwrap();
             servers.push(Server::start(&control, Some(socket)));
             controls.push(control);
         }
@@ -76,15 +76,15 @@ impl Mixed {
                 let builder = builder.listen("127.0.0.1:0").speaking(wire).job::<Program>(Program);
                 let builder = builder.discover(StaticPeers::new([controls[0].local_addr()]));
                 let worker = builder.config(Config::local()).start().await.unwrap();
-                timeout(PATIENCE, worker.wait_for(NodeStatus::Ready)).await.unwrap();
+                timeout(TIMEOUT, worker.wait_for(NodeStatus::Ready)).await.unwrap();
                 workers.push((wire, worker));
             }
         }
-        Self { folder, secret, controls, workers, _servers: servers }
+        Self { directory, secret, controls, workers, _servers: servers }
     }
 
     async fn by_socket(&self, control: &Control) -> Calls {
-        let path = self.folder.path().join(format!("{}.sock", control.id()));
+        let path = self.directory.path().join(format!("{}.sock", control.id()));
         Client::connect_socket(path).await.unwrap().calls().await.unwrap()
     }
 
@@ -100,13 +100,13 @@ async fn owned_by(control: &Control) -> Vec<String> {
     let mut ownership = control.ownership();
     let names = |owner: &NodeId, ownership: &phalanx::Ownership| -> Vec<String> {
         let named = (0..64).map(|number| format!("worker-{number}"));
-        let is_its =
+        let is_owned =
             |name: &String| ownership.acting_owner(&NodeId::new(name).unwrap()).as_ref() == Some(owner);
-        named.filter(is_its).take(2).collect()
+        named.filter(is_owned).take(2).collect()
     };
     let id = control.id().clone();
     let shared = ownership.wait_for(|ownership| (1..64).contains(&names(&id, ownership).len()));
-    let ownership = timeout(PATIENCE, shared).await.unwrap().unwrap();
+    let ownership = timeout(TIMEOUT, shared).await.unwrap().unwrap();
     names(&id, &ownership)
 }
 
@@ -135,25 +135,25 @@ async fn every_pair_of_versions_works() {
                 );
                 assert_eq!(control.worker(worker.id()).task_exit(task.id()).await, Ok(known));
                 let note = handle.task_note(task.id()).await.unwrap();
-                let words = note.and_then(|note| note.ending).map(|ending| ending.words);
-                assert_eq!(words, known.map(|_| "exited with code 4".to_owned()));
+                let description = note.and_then(|note| note.ending).map(|exit_status| exit_status.words);
+                assert_eq!(description, known.map(|_| "exited with code 4".to_owned()));
             }
         }
     }
     let nodes = mixed.controls[0].nodes().await;
     let hosted = |control: &Control| {
-        let of_it = nodes.nodes.iter().filter(|node| node.owner == *control.id());
-        of_it.filter(|node| mixed.workers.iter().any(|(_, worker)| *worker.id() == node.node)).count()
+        let owned = nodes.nodes.iter().filter(|node| node.owner == *control.id());
+        owned.filter(|node| mixed.workers.iter().any(|(_, worker)| *worker.id() == node.node)).count()
     };
     assert_eq!(mixed.controls.iter().map(hosted).collect::<Vec<_>>(), [2, 2], "each hosts both versions");
 }
 
 #[tokio::test]
-async fn what_an_older_node_does_not_know_is_said_to_be_unknown() {
+async fn requests_unknown_to_an_older_node_are_reported_as_unsupported() {
     let mixed = Mixed::start().await;
     let [older, newer] = &mixed.controls[..] else { panic!("two were started") };
     let connect = async |control: &Control| {
-        let path = mixed.folder.path().join(format!("{}.sock", control.id()));
+        let path = mixed.directory.path().join(format!("{}.sock", control.id()));
         Client::connect_socket(path).await.unwrap()
     };
     assert_eq!(connect(newer).await.missing().await.unwrap(), Some(Vec::new()));
@@ -171,43 +171,43 @@ async fn what_an_older_node_does_not_know_is_said_to_be_unknown() {
 }
 
 #[tokio::test]
-async fn a_node_without_topics_says_so_and_others_go_on() {
+async fn node_without_topics_rejects_topic_requests_but_forwards_them() {
     let mixed = Mixed::start().await;
     let [older, newer] = &mixed.controls[..] else { panic!("two were started") };
     let topic = TopicName::new("a").unwrap();
-    for (control, knows) in [(older, false), (newer, true)] {
-        let path = mixed.folder.path().join(format!("{}.sock", control.id()));
+    for (control, is_supported) in [(older, false), (newer, true)] {
+        let path = mixed.directory.path().join(format!("{}.sock", control.id()));
         let mut client = Client::connect_socket(&path).await.unwrap();
         let published = client.publish_on_topic(Publication::new(topic.clone(), "m")).await;
         let is_refused = matches!(&published, Err(AskError::Failed(failure)) if failure.kind == FailureKind::NotUnderstood);
-        assert_eq!((published.is_ok(), is_refused), (knows, !knows), "{published:?}");
+        assert_eq!((published.is_ok(), is_refused), (is_supported, !is_supported), "{published:?}");
         let calls = mixed.by_socket(control).await;
-        assert_eq!(calls.topics_of(newer.id()).await.unwrap().figures["published"], u64::from(knows));
+        assert_eq!(calls.topics_of(newer.id()).await.unwrap().figures["published"], u64::from(is_supported));
         let refused = calls.topics_of(older.id()).await.unwrap_err();
         assert_eq!(refused.kind, FailureKind::NotUnderstood, "{refused}");
     }
 }
 
 #[tokio::test]
-async fn a_question_for_events_waits_until_something_happens_elsewhere() {
+async fn forwarded_event_query_waits_for_a_new_event() {
     let mixed = Mixed::start().await;
-    let [by, of] = &mixed.controls[..] else { panic!("two were started") };
-    let calls = mixed.by_socket(by).await;
+    let [gateway, source] = &mixed.controls[..] else { panic!("two were started") };
+    let calls = mixed.by_socket(gateway).await;
     let none = EventsAsked { newest: Some(0), ..EventsAsked::default() };
-    let place = calls.events_of(of.id(), none).await.unwrap();
-    assert!(place.events.is_empty() && place.through > 0);
-    let next = EventsAsked { after: place.through, wait_ms: 20_000, ..EventsAsked::default() };
-    let waiting = calls.events_of(of.id(), next);
-    let told = async { of.publish("deploy", "now").unwrap() };
-    let (page, ()) = timeout(PATIENCE, async { tokio::join!(waiting, told) }).await.unwrap();
+    let cursor = calls.events_of(source.id(), none).await.unwrap();
+    assert!(cursor.events.is_empty() && cursor.through > 0);
+    let next = EventsAsked { after: cursor.through, wait_ms: 20_000, ..EventsAsked::default() };
+    let waiting = calls.events_of(source.id(), next);
+    let publish = async { source.publish("deploy", "now").unwrap() };
+    let (page, ()) = timeout(TIMEOUT, async { tokio::join!(waiting, publish) }).await.unwrap();
     let page = page.unwrap();
     assert!(page.events.iter().any(|event| matches!(event.kind, EventKind::User { .. })), "{page:?}");
-    assert!(page.events.iter().all(|event| event.number > place.through));
+    assert!(page.events.iter().all(|event| event.number > cursor.through));
 }
 
 /// An event has the program's exit status only if both the worker and its control node support it.
 #[tokio::test]
-async fn the_words_of_an_end_come_over_links_that_know_them() {
+async fn exit_status_is_reported_only_over_links_that_support_it() {
     let mixed = Mixed::start().await;
     for (at, (wire, worker)) in mixed.workers.iter().enumerate() {
         let (host, version) = (&mixed.controls[at / 2], VERSIONS[at / 2]);
@@ -220,9 +220,9 @@ async fn the_words_of_an_end_come_over_links_that_know_them() {
                 }
             }
         };
-        timeout(PATIENCE, stopped).await.unwrap();
-        let ending = host.task_ending(worker.id(), task.id());
-        let state = ending.map(|ending| ending.state);
+        timeout(TIMEOUT, stopped).await.unwrap();
+        let exit_status = host.task_ending(worker.id(), task.id());
+        let state = exit_status.map(|exit_status| exit_status.state);
         assert_eq!(
             state,
             (version.min(*wire) >= 3).then_some(TaskState::Failed),
@@ -235,17 +235,17 @@ async fn the_words_of_an_end_come_over_links_that_know_them() {
 
 /// A version 1 operator requests gateway frames without negotiating a wire version.
 #[tokio::test]
-async fn an_older_operator_is_answered_in_its_own_version() {
+async fn version_1_operator_gets_a_version_1_reply() {
     let secret = Secret::generate(&SystemEntropy::new());
     let builder = Control::builder("media", &secret).id("control-1").listen("127.0.0.1:0");
     let control = builder.config(Config::local()).start().await.unwrap();
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("media.sock");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("media.sock");
     let _server = Server::start(&control, Some(Socket::bind(&path).await.unwrap()));
     let mut stream = UnixStream::connect(&path).await.unwrap();
     // The recorded encoding of `Request::Calls`.
     stream.write_all(&[0, 0, 0, 2, 1, 9]).await.unwrap();
     let mut answer = [0; 6];
-    timeout(PATIENCE, stream.read_exact(&mut answer)).await.unwrap().unwrap();
+    timeout(TIMEOUT, stream.read_exact(&mut answer)).await.unwrap().unwrap();
     assert_eq!(answer[4..], [1, 9], "`Reply::Calls` of version 1");
 }

@@ -6,18 +6,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use phalanx::{
-    Config, Control, Environment, JobClass, JobHandler, Login, NodeId, NodeStatus, Nothing, RequestContext,
-    Right, Rights, Secret, Secrets, Signal, StaticPeers, SystemEntropy, SystemWallClock, TaskContext,
-    WallClock, Worker,
+    Config, Control, Environment, JobClass, JobHandler, Login, NodeId, NodeStatus, Nothing, OperatorRole,
+    Permissions, RequestContext, Secret, Secrets, Signal, StaticPeers, SystemEntropy, SystemWallClock,
+    TaskContext, WallClock, Worker,
 };
 use phalanx_operator::{AskError, AuditLog, AuditResult, Client, Denied, Server};
 use tokio::time::{Instant, sleep, timeout};
 
 /// The timeout for any step, generous enough for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The time within which a revoked operator must be disconnected.
-const GONE_WITHIN: Duration = Duration::from_secs(5);
+const DISCONNECT_DEADLINE: Duration = Duration::from_secs(5);
 
 /// Two echo job classes that differ only in name.
 struct Echo<const NUMBER: usize>;
@@ -62,7 +62,7 @@ impl WallClock for Clock {
 }
 
 struct Cluster {
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
     secret: Secret,
     controls: Vec<Control>,
     _servers: Vec<Server>,
@@ -75,7 +75,7 @@ impl Cluster {
 
     /// Starts a cluster whose first node's clock is `ahead_ms` ahead of the others.
     async fn start_ahead(count: usize, ahead_ms: u64) -> Self {
-        let (secret, folder) = (Secret::generate(&SystemEntropy::new()), tempfile::tempdir().unwrap());
+        let (secret, directory) = (Secret::generate(&SystemEntropy::new()), tempfile::tempdir().unwrap());
         let (mut controls, mut servers) = (Vec::<Control>::new(), Vec::new());
         for number in 1..=count {
             let name = format!("control-{number}");
@@ -86,11 +86,11 @@ impl Cluster {
             environment.wall_clock = Arc::new(Clock(if number == 1 { ahead_ms } else { 0 }));
             let builder = builder.config(Config::local()).environment(environment);
             let control = builder.start().await.unwrap();
-            let audit = AuditLog::in_folder(folder.path().join(name));
+            let audit = AuditLog::in_folder(directory.path().join(name));
             servers.push(Server::start_audited(&control, None, audit));
             controls.push(control);
         }
-        Self { folder, secret, controls, _servers: servers }
+        Self { directory, secret, controls, _servers: servers }
     }
 
     async fn admin(&self) -> Client {
@@ -98,14 +98,14 @@ impl Cluster {
         Client::connect_network("media", &self.secret, &[address]).await.unwrap()
     }
 
-    async fn login(&self, name: &str, rights: Rights) -> Login {
+    async fn login(&self, name: &str, permissions: Permissions) -> Login {
         let name = NodeId::new(name).unwrap();
-        let invitation = self.admin().await.invite(name, rights, Duration::from_secs(60)).await.unwrap();
+        let invitation = self.admin().await.invite(name, permissions, Duration::from_secs(60)).await.unwrap();
         let mut invited = Client::connect_as(&invitation, &[]).await.unwrap();
         invited.enrol(&invitation).await.unwrap()
     }
 
-    async fn at(&self, control: &Control, login: &Login) -> Client {
+    async fn connect_to(&self, control: &Control, login: &Login) -> Client {
         let address = control.local_addr().to_string().parse().unwrap();
         Client::connect_as(login, &[address]).await.unwrap()
     }
@@ -117,7 +117,7 @@ impl Cluster {
     }
 }
 
-fn words(error: AskError) -> String {
+fn failure_message(error: AskError) -> String {
     match error {
         AskError::Failed(failure) => failure.message,
         other => panic!("{other}"),
@@ -125,12 +125,12 @@ fn words(error: AskError) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_revoked_operator_is_gone_everywhere_within_seconds() {
+async fn revoked_operator_is_disconnected_everywhere_within_seconds() {
     let cluster = Cluster::start(3).await;
-    let login = cluster.login("night", Rights::new(Right::Run)).await;
+    let login = cluster.login("night", Permissions::new(OperatorRole::Run)).await;
     let mut clients = Vec::new();
     for control in &cluster.controls {
-        let mut client = cluster.at(control, &login).await;
+        let mut client = cluster.connect_to(control, &login).await;
         client.status().await.unwrap();
         clients.push((client.calls().await.unwrap(), client));
     }
@@ -138,13 +138,13 @@ async fn a_revoked_operator_is_gone_everywhere_within_seconds() {
     let revoked = Instant::now();
     admin.revoke(NodeId::new("night").unwrap()).await.unwrap();
     for (calls, client) in clients {
-        timeout(PATIENCE, client.closed()).await.unwrap();
+        timeout(TIMEOUT, client.closed()).await.unwrap();
         while !calls.is_lost() {
-            assert!(revoked.elapsed() < PATIENCE);
+            assert!(revoked.elapsed() < TIMEOUT);
             sleep(Duration::from_millis(10)).await;
         }
     }
-    assert!(revoked.elapsed() < GONE_WITHIN, "{:?}", revoked.elapsed());
+    assert!(revoked.elapsed() < DISCONNECT_DEADLINE, "{:?}", revoked.elapsed());
     for control in &cluster.controls {
         let mut again =
             match Client::connect_as(&login, &[control.local_addr().to_string().parse().unwrap()]).await {
@@ -154,41 +154,42 @@ async fn a_revoked_operator_is_gone_everywhere_within_seconds() {
                     continue;
                 }
             };
-        let refused = words(again.status().await.unwrap_err());
+        let refused = failure_message(again.status().await.unwrap_err());
         assert!(refused.contains("was revoked") && Denied::is_told_by(&refused), "{refused}");
     }
-    let passports = admin.passports().await.unwrap();
-    assert!(passports.len() == 1 && passports[0].is_revoked, "{passports:?}");
+    let certificates = admin.passports().await.unwrap();
+    assert!(certificates.len() == 1 && certificates[0].is_revoked, "{certificates:?}");
     // A new invitation admits the same name again.
-    let login = cluster.login("night", Rights::new(Right::Read)).await;
-    cluster.at(&cluster.controls[2], &login).await.status().await.unwrap();
+    let login = cluster.login("night", Permissions::new(OperatorRole::Read)).await;
+    cluster.connect_to(&cluster.controls[2], &login).await.status().await.unwrap();
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_invitation_is_good_once_and_a_later_one_takes_its_place() {
+async fn invitation_is_single_use_and_a_new_certificate_replaces_the_old() {
     let cluster = Cluster::start(1).await;
     let name = NodeId::new("night").unwrap();
-    let rights = Rights::new(Right::Read);
+    let permissions = Permissions::new(OperatorRole::Read);
     let mut admin = cluster.admin().await;
-    let invitation = admin.invite(name.clone(), rights.clone(), Duration::from_secs(60)).await.unwrap();
+    let invitation = admin.invite(name.clone(), permissions.clone(), Duration::from_secs(60)).await.unwrap();
     let first = Client::connect_as(&invitation, &[]).await.unwrap().enrol(&invitation).await.unwrap();
     let used = match Client::connect_as(&invitation, &[]).await {
-        Ok(mut client) => words(client.enrol(&invitation).await.unwrap_err()),
+        Ok(mut client) => failure_message(client.enrol(&invitation).await.unwrap_err()),
         Err(error) => error.to_string(),
     };
     assert!(used.contains("was already used"), "{used}");
-    let second = cluster.login("night", rights).await;
+    let second = cluster.login("night", permissions).await;
     let refused = match Client::connect_as(&first, &[]).await {
-        Ok(mut client) => words(client.status().await.unwrap_err()),
+        Ok(mut client) => failure_message(client.status().await.unwrap_err()),
         Err(error) => error.to_string(),
     };
     assert!(refused.contains("was replaced by a later one"), "{refused}");
     Client::connect_as(&second, &[]).await.unwrap().status().await.unwrap();
-    let late = admin.invite(name, Rights::new(Right::Read), Duration::from_millis(1)).await.unwrap();
+    let late =
+        admin.invite(name, Permissions::new(OperatorRole::Read), Duration::from_millis(1)).await.unwrap();
     sleep(Duration::from_millis(2)).await;
     let refused = match Client::connect_as(&late, &[]).await {
-        Ok(mut client) => words(client.enrol(&late).await.unwrap_err()),
+        Ok(mut client) => failure_message(client.enrol(&late).await.unwrap_err()),
         Err(error) => error.to_string(),
     };
     assert!(refused.contains("has expired"), "{refused}");
@@ -196,30 +197,30 @@ async fn an_invitation_is_good_once_and_a_later_one_takes_its_place() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn logins_and_tokens_count_until_the_secret_that_has_signed_them_is_retired() {
+async fn logins_and_tokens_are_valid_until_their_signing_secret_is_retired() {
     let cluster = Cluster::start(1).await;
-    let (control, rights) = (&cluster.controls[0], Rights::new(Right::Read));
-    let before = cluster.login("before", rights.clone()).await;
+    let (control, permissions) = (&cluster.controls[0], Permissions::new(OperatorRole::Read));
+    let before = cluster.login("before", permissions.clone()).await;
     let (late, life) = (NodeId::new("late").unwrap(), Duration::from_secs(60));
-    let invitation = cluster.admin().await.invite(late.clone(), rights.clone(), life).await.unwrap();
-    let (token, _) = control.passports().make_token(&late, rights.clone(), life).unwrap();
+    let invitation = cluster.admin().await.invite(late.clone(), permissions.clone(), life).await.unwrap();
+    let (token, _) = control.certificates().make_token(&late, permissions.clone(), life).unwrap();
     let both = Secrets::from(cluster.secret.clone()).with_new(Secret::random()).unwrap();
     control.change_secrets(&both).unwrap();
     // The invitation's holder knows only the key that signed it.
     let late = Client::connect_as(&invitation, &[]).await.unwrap().enrol(&invitation).await.unwrap();
-    let during = cluster.login("during", rights).await;
+    let during = cluster.login("during", permissions).await;
     for login in [&before, &late, &during] {
-        cluster.at(control, login).await.status().await.unwrap();
+        cluster.connect_to(control, login).await.status().await.unwrap();
     }
-    assert!(control.passports().read_token(&token).is_some());
-    let held = cluster.at(control, &before).await;
+    assert!(control.certificates().read_token(&token).is_some());
+    let held = cluster.connect_to(control, &before).await;
     control.change_secrets(both.without_older()).unwrap();
-    timeout(PATIENCE, held.closed()).await.unwrap();
-    assert!(control.passports().read_token(&token).is_none());
+    timeout(TIMEOUT, held.closed()).await.unwrap();
+    assert!(control.certificates().read_token(&token).is_none());
     let address = control.local_addr().to_string().parse().unwrap();
-    for (login, counts) in [(&before, false), (&late, false), (&during, true)] {
+    for (login, is_valid) in [(&before, false), (&late, false), (&during, true)] {
         let client = Client::connect_as(login, std::slice::from_ref(&address)).await;
-        assert_eq!(client.is_ok(), counts, "{login:?}");
+        assert_eq!(client.is_ok(), is_valid, "{login:?}");
     }
     let client = Client::connect_by("media", &both, std::slice::from_ref(&address)).await;
     client.unwrap().status().await.unwrap();
@@ -227,15 +228,15 @@ async fn logins_and_tokens_count_until_the_secret_that_has_signed_them_is_retire
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_operator_runs_work_of_the_listed_classes_only() {
+async fn operator_can_run_only_the_listed_classes() {
     let cluster = Cluster::start(1).await;
     let control = &cluster.controls[0];
     let worker = Worker::builder("media", cluster.secret.worker_credential()).id("w").listen("127.0.0.1:0");
     let worker = worker.discover(StaticPeers::new([control.local_addr()])).config(Config::local());
     let worker = worker.job::<Echo<0>>(Echo::<0>).job::<Echo<1>>(Echo::<1>).start().await.unwrap();
-    timeout(PATIENCE, worker.wait_for(NodeStatus::Ready)).await.unwrap();
-    let login = cluster.login("night", Rights::for_classes(Right::Run, ["echo"]).unwrap()).await;
-    let client = cluster.at(control, &login).await;
+    timeout(TIMEOUT, worker.wait_for(NodeStatus::Ready)).await.unwrap();
+    let login = cluster.login("night", Permissions::for_classes(OperatorRole::Run, ["echo"]).unwrap()).await;
+    let client = cluster.connect_to(control, &login).await;
     let calls = client.calls().await.unwrap();
     let handle = calls.worker(worker.id());
     assert_eq!(handle.request::<Echo<0>>(7).await, Ok(7));
@@ -245,7 +246,7 @@ async fn an_operator_runs_work_of_the_listed_classes_only() {
     }
     let refused = handle.request::<Echo<1>>(7).await.unwrap_err();
     let denied = Denied::of(refused.reason().unwrap().gateway_refusal().unwrap()).unwrap();
-    assert_eq!((denied.needs, denied.class.as_deref()), (Right::Run, Some("other")));
+    assert_eq!((denied.needs, denied.class.as_deref()), (OperatorRole::Run, Some("other")));
     assert!(refused.to_string().contains("night lacks the right run for the class other"), "{refused}");
     assert!(handle.start::<Echo<1>>(()).await.is_err());
     // The task's class decides, no matter who started the task.
@@ -261,14 +262,14 @@ async fn an_operator_runs_work_of_the_listed_classes_only() {
     let entries = entries.unwrap();
     let has = |action: &str, object: &str, result| {
         entries.iter().any(|entry| {
-            let is_it =
-                entry.action == action && entry.object.as_deref().is_some_and(|on| on.starts_with(object));
-            is_it && entry.result == result && entry.from.starts_with("127.0.0.1:")
+            let is_match = entry.action == action
+                && entry.object.as_deref().is_some_and(|logged| logged.starts_with(object));
+            is_match && entry.result == result && entry.from.starts_with("127.0.0.1:")
         })
     };
     assert!(has("call", "w echo", AuditResult::Done), "{entries:?}");
     assert!(has("call", "w other", AuditResult::Denied) && has("kill_task", "w ", AuditResult::Denied));
-    assert!(fs::read_dir(cluster.folder.path().join("control-1")).unwrap().count() == 1);
+    assert!(fs::read_dir(cluster.directory.path().join("control-1")).unwrap().count() == 1);
     worker.shutdown().await;
     cluster.stop().await;
 }
@@ -276,11 +277,11 @@ async fn an_operator_runs_work_of_the_listed_classes_only() {
 /// An application that does not check permissions must admit only holders of the secret. Otherwise any
 /// certificate would grant full access.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_that_knows_no_passports_lets_none_in() {
+async fn listener_without_certificate_support_rejects_certificates() {
     let cluster = Cluster::start(1).await;
-    let login = cluster.login("night", Rights::new(Right::Admin)).await;
-    let Cluster { mut controls, _servers: servers, secret, folder } = cluster;
-    drop((servers, folder));
+    let login = cluster.login("night", Permissions::new(OperatorRole::Admin)).await;
+    let Cluster { mut controls, _servers: servers, secret, directory } = cluster;
+    drop((servers, directory));
     controls.remove(0).shutdown().await;
     let control = Control::builder("media", &secret).id("own").listen("127.0.0.1:0").config(Config::local());
     let control = control.start().await.unwrap();
@@ -301,29 +302,30 @@ async fn a_program_that_knows_no_passports_lets_none_in() {
 
 /// An invitation is valid for minutes, but a node's clock may be hours ahead.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_wrong_clock_keeps_nobody_out() {
+async fn clock_skew_does_not_lock_operators_out() {
     let hours = 3 * 60 * 60 * 1_000;
     let cluster = Cluster::start_ahead(3, hours).await;
-    let mut knowledge = cluster.controls[0].knowledge();
-    let knows = knowledge.wait_for(|knowledge| knowledge.clock_ahead_minutes == Some(180));
-    timeout(PATIENCE, knows).await.unwrap().unwrap();
+    let mut sync_state = cluster.controls[0].sync_state();
+    let skew_detected = sync_state.wait_for(|sync_state| sync_state.clock_ahead_minutes == Some(180));
+    timeout(TIMEOUT, skew_detected).await.unwrap().unwrap();
     let mut admin = cluster.admin().await;
     let name = NodeId::new("night").unwrap();
-    for (control, life) in cluster.controls.iter().zip([5, 10, 15]) {
-        let life = Duration::from_secs(life * 60);
-        let invitation = admin.invite(name.clone(), Rights::new(Right::Read), life).await.unwrap();
-        let login = cluster.at(control, &invitation).await.enrol(&invitation).await.unwrap();
+    for (control, lifetime) in cluster.controls.iter().zip([5, 10, 15]) {
+        let lifetime = Duration::from_secs(lifetime * 60);
+        let invitation =
+            admin.invite(name.clone(), Permissions::new(OperatorRole::Read), lifetime).await.unwrap();
+        let login = cluster.connect_to(control, &invitation).await.enrol(&invitation).await.unwrap();
         for control in &cluster.controls {
-            cluster.at(control, &login).await.status().await.unwrap();
+            cluster.connect_to(control, &login).await.status().await.unwrap();
         }
     }
     admin.revoke(name.clone()).await.unwrap();
-    let passports = cluster.controls[2].passports();
+    let certificates = cluster.controls[2].certificates();
     let is_revoked = async {
-        while !passports.list()[0].is_revoked {
+        while !certificates.list()[0].is_revoked {
             sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(PATIENCE, is_revoked).await.unwrap();
+    timeout(TIMEOUT, is_revoked).await.unwrap();
     cluster.stop().await;
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use phalanx::{
-    Address, Class, ClusterEvent, Config, Control, Count, JobName, JobSpec, NodeId, NodeStatus, Right,
-    Rights, Secret, StaticPeers, SystemEntropy, Worker,
+    Address, Class, ClusterEvent, Config, Control, Count, JobName, JobSpec, NodeId, NodeStatus, OperatorRole,
+    Permissions, Secret, StaticPeers, SystemEntropy, Worker,
 };
 use phalanx_operator::{
     AskError, Client, ConnectError, Door, EventKind, FailureKind, Formation, Node as ToldNode, Nodes,
@@ -17,10 +17,10 @@ use tokio::net::UnixStream;
 use tokio::time::timeout;
 
 /// The timeout for any step, generous enough for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 struct Node {
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
     secret: Secret,
     control: Control,
     server: Server,
@@ -31,14 +31,14 @@ impl Node {
         let secret = Secret::generate(&SystemEntropy::new());
         let builder = Control::builder("media", &secret).id("control-1").listen("127.0.0.1:0");
         let control = builder.config(Config::local()).start().await.unwrap();
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let server =
-            Server::start(&control, Some(Socket::bind(folder.path().join("media.sock")).await.unwrap()));
-        Self { folder, secret, control, server }
+            Server::start(&control, Some(Socket::bind(directory.path().join("media.sock")).await.unwrap()));
+        Self { directory, secret, control, server }
     }
 
     fn socket(&self) -> PathBuf {
-        self.folder.path().join("media.sock")
+        self.directory.path().join("media.sock")
     }
 
     async fn client(&self) -> Client {
@@ -62,7 +62,7 @@ fn kind(error: &AskError) -> Option<FailureKind> {
 }
 
 /// Sends one request of each basic type, and checks the replies.
-async fn ask_everything(client: &mut Client, node: &Node) {
+async fn exercise_requests(client: &mut Client, node: &Node) {
     let status = client.status().await.unwrap();
     assert_eq!((status.cluster.as_str(), status.node.node.as_str()), ("media", "control-1"));
     assert_eq!(status.listen, node.control.local_addr());
@@ -84,7 +84,7 @@ async fn ask_everything(client: &mut Client, node: &Node) {
 }
 
 #[tokio::test]
-async fn an_answer_longer_than_any_question_comes_by_the_socket() {
+async fn reply_larger_than_the_request_limit_is_delivered_over_the_socket() {
     let node = Node::start().await;
     let class = Class { name: "c".repeat(JobSpec::CLASS_NAME_BYTES_MAX), version: 1 };
     let jobs = node.control.jobs();
@@ -94,18 +94,18 @@ async fn an_answer_longer_than_any_question_comes_by_the_socket() {
         let spec = JobSpec::new(name.clone(), class.clone(), Bytes::new(), Count::Exactly(0));
         jobs.apply(spec).await.unwrap();
     }
-    let listed = timeout(PATIENCE, node.client().await.jobs()).await.unwrap().unwrap();
+    let listed = timeout(TIMEOUT, node.client().await.jobs()).await.unwrap().unwrap();
     let length: usize = listed.iter().map(|job| job.name.as_str().len() + job.class.len()).sum();
     assert!(listed.iter().map(|job| &job.name).eq(&names) && length > REQUEST_BYTES_MAX, "{length}");
     node.server.close().await;
 }
 
 #[tokio::test]
-async fn everything_is_answered_by_the_socket_and_over_the_network() {
+async fn requests_are_served_over_the_socket_and_the_network() {
     let node = Node::start().await;
-    ask_everything(&mut node.client().await, &node).await;
+    exercise_requests(&mut node.client().await, &node).await;
     let mut remote = Client::connect_network("media", &node.secret, &[node.address()]).await.unwrap();
-    ask_everything(&mut remote, &node).await;
+    exercise_requests(&mut remote, &node).await;
 
     let mut events = node.control.subscribe();
     let worker = Worker::builder("media", node.secret.worker_credential())
@@ -115,7 +115,7 @@ async fn everything_is_answered_by_the_socket_and_over_the_network() {
         .start()
         .await
         .unwrap();
-    timeout(PATIENCE, worker.wait_for(NodeStatus::Ready)).await.unwrap();
+    timeout(TIMEOUT, worker.wait_for(NodeStatus::Ready)).await.unwrap();
     // The worker is ready as soon as it has granted its fence, but its control node learns that a moment
     // later.
     let is_ready = |event: &ClusterEvent| match event {
@@ -125,28 +125,28 @@ async fn everything_is_answered_by_the_socket_and_over_the_network() {
         _ => false,
     };
     let ready = async { while !is_ready(&events.next().await.unwrap()) {} };
-    timeout(PATIENCE, ready).await.unwrap();
+    timeout(TIMEOUT, ready).await.unwrap();
     let nodes = remote.nodes().await.unwrap();
     assert_eq!(
         nodes.nodes.iter().map(|node| node.node.as_str()).collect::<Vec<_>>(),
         ["control-1", "worker-1"]
     );
     // An in-process operator sees the same workers.
-    let reader = || Visitor::new("reader", Rights::new(Right::Read));
-    let beside = node.server.door().client(reader()).await.unwrap().nodes().await.unwrap();
-    let told = |nodes: &Nodes| {
+    let reader = || Visitor::new("reader", Permissions::new(OperatorRole::Read));
+    let in_process = node.server.door().client(reader()).await.unwrap().nodes().await.unwrap();
+    let summary = |nodes: &Nodes| {
         let worker =
             |node: &ToldNode| (node.node.clone(), node.owner.clone(), node.fence, node.classes.clone());
         nodes.nodes.iter().map(worker).collect::<Vec<_>>()
     };
-    assert_eq!((told(&beside), beside.silent), (told(&nodes), nodes.silent));
+    assert_eq!((summary(&in_process), in_process.silent), (summary(&nodes), nodes.silent));
     let details = remote.node(id("worker-1")).await.unwrap();
     assert_eq!((details.error, details.tasks.len()), (None, 0));
     assert!(details.worker.is_some() && details.version.is_some());
     let connected = remote.forget(id("worker-1")).await.unwrap_err();
     assert_eq!(kind(&connected), Some(FailureKind::Refused), "{connected}");
 
-    let path = node.folder.path().join("worker.sock");
+    let path = node.directory.path().join("worker.sock");
     let operated = Operated::Worker { worker: worker.clone(), cluster: "media".into() };
     let mut inside = Door::new(operated.clone()).client(reader()).await.unwrap();
     assert_eq!(kind(&inside.nodes().await.unwrap_err()), Some(FailureKind::ControlOnly));
@@ -159,20 +159,20 @@ async fn everything_is_answered_by_the_socket_and_over_the_network() {
 }
 
 #[tokio::test]
-async fn a_wrong_secret_is_not_let_in() {
+async fn wrong_secret_is_rejected() {
     let node = Node::start().await;
-    let stranger = Secret::generate(&SystemEntropy::new());
-    let refused = Client::connect_network("media", &stranger, &[node.address()]).await;
+    let wrong_secret = Secret::generate(&SystemEntropy::new());
+    let refused = Client::connect_network("media", &wrong_secret, &[node.address()]).await;
     assert!(matches!(refused, Err(ConnectError::Network(_))));
-    let nobody = Client::connect_socket(node.folder.path().join("other.sock")).await;
-    assert!(matches!(nobody, Err(ConnectError::NoNode { .. })));
+    let no_node = Client::connect_socket(node.directory.path().join("other.sock")).await;
+    assert!(matches!(no_node, Err(ConnectError::NoNode { .. })));
 }
 
 #[tokio::test]
-async fn events_are_remembered_and_followed_from_any_number() {
+async fn events_are_replayed_and_followed_from_any_number() {
     let node = Node::start().await;
     node.control.publish("first", Bytes::new()).unwrap();
-    let name_of = |told: &Told| match told {
+    let name_of = |item: &Told| match item {
         Told::Event(event) => match &event.kind {
             EventKind::User { name, .. } => Some((event.number, name.clone())),
             _ => None,
@@ -182,9 +182,9 @@ async fn events_are_remembered_and_followed_from_any_number() {
     let mut events = node.client().await.events(Some(0)).await.unwrap();
     let (mut first, mut caught_up) = (None, false);
     while !caught_up {
-        let told = timeout(PATIENCE, events.next()).await.unwrap().unwrap().unwrap();
-        first = first.or(name_of(&told));
-        caught_up = told == Told::CaughtUp;
+        let item = timeout(TIMEOUT, events.next()).await.unwrap().unwrap().unwrap();
+        first = first.or(name_of(&item));
+        caught_up = item == Told::CaughtUp;
     }
     let (number, name) = first.unwrap();
     assert_eq!(name, "first");
@@ -193,9 +193,9 @@ async fn events_are_remembered_and_followed_from_any_number() {
     let mut again = node.client().await.events(Some(number)).await.unwrap();
     for events in [&mut events, &mut again] {
         let second = loop {
-            let told = timeout(PATIENCE, events.next()).await.unwrap().unwrap().unwrap();
-            assert_ne!(told, Told::CaughtUp, "past events come before the caught-up marker");
-            if let Some(found) = name_of(&told) {
+            let item = timeout(TIMEOUT, events.next()).await.unwrap().unwrap().unwrap();
+            assert_ne!(item, Told::CaughtUp, "past events come before the caught-up marker");
+            if let Some(found) = name_of(&item) {
                 break found;
             }
         };
@@ -205,18 +205,18 @@ async fn events_are_remembered_and_followed_from_any_number() {
 }
 
 #[tokio::test]
-async fn there_is_room_for_so_many_and_who_goes_makes_room() {
+async fn connections_are_limited_and_closing_one_frees_a_slot() {
     let node = Node::start().await;
     let mut streams = Vec::new();
     for _ in 0..128 {
         streams.push(node.client().await.events(None).await.unwrap());
-        let first = timeout(PATIENCE, streams.last_mut().unwrap().next()).await.unwrap().unwrap();
+        let first = timeout(TIMEOUT, streams.last_mut().unwrap().next()).await.unwrap().unwrap();
         assert_eq!(first, Some(Told::CaughtUp), "the connection is served");
     }
     let refused = node.client().await.status().await.unwrap_err();
     assert_eq!(kind(&refused), Some(FailureKind::Busy), "{refused}");
     streams.clear();
-    let answered = async {
+    let served = async {
         loop {
             match node.client().await.status().await {
                 Ok(status) => return status,
@@ -224,50 +224,50 @@ async fn there_is_room_for_so_many_and_who_goes_makes_room() {
             }
         }
     };
-    assert!(timeout(PATIENCE, answered).await.unwrap().ready);
+    assert!(timeout(TIMEOUT, served).await.unwrap().ready);
 }
 
 #[tokio::test]
-async fn what_is_no_question_ends_the_connection_with_words() {
+async fn invalid_message_gets_an_error_and_closes_the_connection() {
     let node = Node::start().await;
-    let questions =
+    let cases =
         [(&[0, 0, 0, 2, 1, 99][..], "decode"), (&[0, 0, 0, 2, 9, 0], "version 9"), (&[0; 4], "empty")];
-    for (garbage, words) in questions {
+    for (garbage, expected) in cases {
         let mut stream = UnixStream::connect(node.socket()).await.unwrap();
         stream.write_all(garbage).await.unwrap();
-        let mut answer = Vec::new();
-        timeout(PATIENCE, stream.read_to_end(&mut answer)).await.unwrap().unwrap();
-        assert!(String::from_utf8_lossy(&answer).contains(words), "{garbage:?}: {answer:?}");
+        let mut reply = Vec::new();
+        timeout(TIMEOUT, stream.read_to_end(&mut reply)).await.unwrap().unwrap();
+        assert!(String::from_utf8_lossy(&reply).contains(expected), "{garbage:?}: {reply:?}");
     }
     let mut stream = UnixStream::connect(node.socket()).await.unwrap();
     stream.write_all(&[255, 255, 255, 255]).await.unwrap();
-    let mut answer = Vec::new();
-    timeout(PATIENCE, stream.read_to_end(&mut answer)).await.unwrap().unwrap();
-    assert!(answer.is_empty(), "an oversized length closes the connection at once");
+    let mut reply = Vec::new();
+    timeout(TIMEOUT, stream.read_to_end(&mut reply)).await.unwrap().unwrap();
+    assert!(reply.is_empty(), "an oversized length closes the connection at once");
 }
 
 #[tokio::test]
-async fn who_asks_a_node_to_leave_hears_when_it_has() {
+async fn connection_closes_after_the_node_has_left() {
     let node = Node::start().await;
     let socket = node.socket();
     let mut client = node.client().await;
     client.leave().await.unwrap();
-    timeout(PATIENCE, node.server.leave_asked()).await.unwrap();
+    timeout(TIMEOUT, node.server.leave_asked()).await.unwrap();
     node.control.shutdown().await;
     let readiness = Operated::from(&node.control).readiness();
     assert!(!readiness.ready && readiness.explanation.starts_with("leaving"), "{readiness:?}");
     node.server.close().await;
-    timeout(PATIENCE, client.closed()).await.unwrap();
+    timeout(TIMEOUT, client.closed()).await.unwrap();
     assert!(!socket.exists());
 }
 
 #[tokio::test]
-async fn who_says_nothing_makes_room() {
+async fn idle_connection_is_closed() {
     let node = Node::start().await;
-    let mut silent = node.client().await;
-    silent.status().await.unwrap();
+    let mut idle = node.client().await;
+    idle.status().await.unwrap();
     tokio::time::pause();
-    timeout(Duration::from_secs(61), silent.closed())
+    timeout(Duration::from_secs(61), idle.closed())
         .await
         .expect("an idle connection is closed after a minute");
     tokio::time::resume();

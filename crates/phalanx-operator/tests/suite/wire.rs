@@ -68,7 +68,7 @@ fn worker() -> impl Strategy<Value = Node> {
     )
 }
 
-fn task_told() -> impl Strategy<Value = TaskTold> {
+fn event_task() -> impl Strategy<Value = TaskTold> {
     (node_id(), ".{0,20}", "[a-z]{1,9}/[0-9]", option::of(any::<u64>())).prop_map(
         |(node, task, class, attempt)| TaskTold {
             node,
@@ -96,8 +96,8 @@ fn kind() -> impl Strategy<Value = EventKind> {
         any::<u64>().prop_map(|count| EventKind::Missed { count }),
         any::<u64>().prop_map(|after| EventKind::Gap { after }),
         Just(EventKind::PartitionEnded),
-        task_told().prop_map(EventKind::TaskStarted),
-        (task_told(), ".{0,40}").prop_map(|(task, reason)| EventKind::TaskStopped {
+        event_task().prop_map(EventKind::TaskStarted),
+        (event_task(), ".{0,40}").prop_map(|(task, reason)| EventKind::TaskStopped {
             task,
             state: TaskState::Killed,
             reason
@@ -108,7 +108,7 @@ fn kind() -> impl Strategy<Value = EventKind> {
 fn reply() -> impl Strategy<Value = Reply> {
     prop_oneof![
         Just(Reply::Done),
-        ".{0,60}".prop_map(|words| Reply::Failed(Failure::new(FailureKind::NotFound, words))),
+        ".{0,60}".prop_map(|message| Reply::Failed(Failure::new(FailureKind::NotFound, message))),
         (vec(worker(), 0..4), vec(node_id(), 0..3), any::<bool>())
             .prop_map(|(nodes, silent, more)| Reply::Nodes { nodes, silent, more }),
         (any::<u64>(), any::<u64>(), kind()).prop_map(|(number, unix_ms, kind)| Reply::Event(ToldEvent {
@@ -126,13 +126,13 @@ fn reply() -> impl Strategy<Value = Reply> {
 
 proptest! {
     #[test]
-    fn every_message_survives_the_way(request in request(), reply in reply()) {
+    fn every_message_round_trips(request in request(), reply in reply()) {
         prop_assert_eq!(Request::decode(&request.encode().unwrap()), Ok(request));
         prop_assert_eq!(Reply::decode(&reply.encode().unwrap()), Ok(reply));
     }
 
     #[test]
-    fn whatever_comes_is_a_message_or_an_error(bytes in vec(any::<u8>(), 0..300), version in any::<bool>()) {
+    fn arbitrary_bytes_decode_or_fail_without_panic(bytes in vec(any::<u8>(), 0..300), version in any::<bool>()) {
         let bytes = if version { [vec![1], bytes].concat() } else { bytes };
         if let Ok(request) = Request::decode(&bytes) {
             prop_assert_eq!(Request::decode(&request.encode().unwrap()), Ok(request));
@@ -143,7 +143,7 @@ proptest! {
     }
 
     #[test]
-    fn a_message_that_is_cut_short_or_goes_on_is_refused(request in request(), cut in 1_usize..20) {
+    fn truncated_or_extended_message_is_rejected(request in request(), cut in 1_usize..20) {
         let bytes = request.encode().unwrap();
         let short = &bytes[..bytes.len().saturating_sub(cut)];
         prop_assert!(Request::decode(short).is_err());
@@ -220,7 +220,7 @@ fn recorded() -> (Vec<Request>, Vec<Reply>) {
         }),
     };
     let event = |kind| Reply::Event(ToldEvent { number: 300, unix_ms: 1_000, kind });
-    let told = TaskTold {
+    let task = TaskTold {
         node: id("b"),
         task: "a@1/7".into(),
         class: "double/1".into(),
@@ -244,8 +244,8 @@ fn recorded() -> (Vec<Request>, Vec<Reply>) {
         event(EventKind::Gap { after: 5 }),
         event(EventKind::PartitionSuspected { away: vec![id("a")] }),
         event(EventKind::PartitionEnded),
-        event(EventKind::TaskStarted(told.clone())),
-        event(EventKind::TaskStopped { task: told, state: TaskState::Failed, reason: "why".into() }),
+        event(EventKind::TaskStarted(task.clone())),
+        event(EventKind::TaskStopped { task, state: TaskState::Failed, reason: "why".into() }),
         Reply::CaughtUp,
         Reply::Joined(vec![Joined { address, outcome: Err("e".into()) }]),
         Reply::Leaving,
@@ -270,7 +270,7 @@ fn recorded() -> (Vec<Request>, Vec<Reply>) {
 }
 
 #[test]
-fn the_bytes_stay_as_they_are() {
+fn version_1_encodings_are_stable() {
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let (requests, replies) = recorded();
     let requests = requests.iter().map(|request| hex(&request.encode().unwrap()));

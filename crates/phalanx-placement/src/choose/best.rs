@@ -36,7 +36,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_keeps_what_sorting_would_put_first(items in prop::collection::vec(0..50, 0..80), count in 0..9_usize) {
+        fn keeps_the_same_items_as_sorting(items in prop::collection::vec(0..50, 0..80), count in 0..9_usize) {
             let mut best = Best::new(count);
             items.iter().for_each(|item| best.offer(*item));
             let mut sorted = items;

@@ -5,7 +5,7 @@ use std::fmt;
 use phalanx_base::NodeId;
 
 use super::{
-    Audience, Choice, NeverPlaceable, Preferences, Refusal, Requirements, Score, WorkerView, decide,
+    Choice, NeverPlaceable, Observer, Preferences, Refusal, Requirements, Score, WorkerView, decide,
 };
 
 /// The result of evaluating one worker.
@@ -42,18 +42,18 @@ pub fn explain<'r, 'w>(
     workers: impl IntoIterator<Item = WorkerView<'w>, IntoIter: Clone>,
     seed: u64,
 ) -> Explanation<'r> {
-    let mut notes = Notes { verdicts: Vec::new(), omitted: 0 };
-    let decision = decide(requirements, preferences, workers.into_iter(), seed, &mut notes);
-    Explanation { decision, verdicts: notes.verdicts, omitted: notes.omitted }
+    let mut recorder = Recorder { verdicts: Vec::new(), omitted: 0 };
+    let decision = decide(requirements, preferences, workers.into_iter(), seed, &mut recorder);
+    Explanation { decision, verdicts: recorder.verdicts, omitted: recorder.omitted }
 }
 
-struct Notes<'r> {
+struct Recorder<'r> {
     verdicts: Vec<(NodeId, Verdict<'r>)>,
     omitted: usize,
 }
 
-impl<'r> Notes<'r> {
-    fn take(&mut self, node: &NodeId, verdict: impl FnOnce() -> Verdict<'r>) {
+impl<'r> Recorder<'r> {
+    fn record(&mut self, node: &NodeId, verdict: impl FnOnce() -> Verdict<'r>) {
         if self.verdicts.len() < Explanation::WORKERS_MAX {
             self.verdicts.push((node.clone(), verdict()));
         } else {
@@ -62,13 +62,13 @@ impl<'r> Notes<'r> {
     }
 }
 
-impl<'r> Audience<'r> for Notes<'r> {
+impl<'r> Observer<'r> for Recorder<'r> {
     fn refused(&mut self, node: &NodeId, refusals: impl Iterator<Item = Refusal<'r>>) {
-        self.take(node, || Verdict::Refused(refusals.collect()));
+        self.record(node, || Verdict::Refused(refusals.collect()));
     }
 
     fn fits(&mut self, node: &NodeId, score: Score<'r>) {
-        self.take(node, || Verdict::Fits(score));
+        self.record(node, || Verdict::Fits(score));
     }
 }
 
@@ -77,8 +77,8 @@ impl fmt::Display for Verdict<'_> {
         match self {
             Self::Fits(score) => write!(f, "fits, {score}"),
             Self::Refused(refusals) => {
-                for (place, refusal) in refusals.iter().enumerate() {
-                    write!(f, "{}{refusal}", if place > 0 { ", " } else { "" })?;
+                for (index, refusal) in refusals.iter().enumerate() {
+                    write!(f, "{}{refusal}", if index > 0 { ", " } else { "" })?;
                 }
                 Ok(())
             }

@@ -5,15 +5,15 @@
 //! verdicts. Observers cannot influence the decision, so an explanation always matches the choice.
 
 mod best;
+mod evaluator;
 mod explain;
-mod judge;
-mod never;
 mod preferences;
 mod refusal;
 mod requirements;
 mod score;
 #[cfg(test)]
 mod tests;
+mod unplaceable;
 mod worker;
 
 use std::cmp::Ordering;
@@ -22,15 +22,15 @@ use std::iter::once;
 use phalanx_base::NodeId;
 
 use best::Best;
+use evaluator::Evaluator;
+pub(crate) use evaluator::static_refusals;
 pub use explain::{Explanation, Verdict, explain};
-use judge::Judge;
-pub(crate) use judge::standing_refusals;
-use never::Tally;
-pub use never::{Cause, NeverPlaceable};
 pub use preferences::{Affinity, Preferences, PreferencesError, Ranking, Spread};
 pub use refusal::{Condition, Refusal};
 pub use requirements::{Purpose, Requirements};
 pub use score::Score;
+use unplaceable::Tally;
+pub use unplaceable::{Cause, NeverPlaceable};
 pub use worker::{Class, WorkerView};
 
 /// The best workers for one piece of work, in ranked order. Never empty.
@@ -119,19 +119,19 @@ pub fn choose<'r, 'w>(
     workers: impl IntoIterator<Item = WorkerView<'w>, IntoIter: Clone>,
     seed: u64,
 ) -> Result<Choice<'r>, NeverPlaceable> {
-    decide(requirements, preferences, workers.into_iter(), seed, &mut Nobody)
+    decide(requirements, preferences, workers.into_iter(), seed, &mut NoObserver)
 }
 
 /// Receives the verdict on each worker during a choice.
-trait Audience<'r> {
+trait Observer<'r> {
     fn refused(&mut self, node: &NodeId, refusals: impl Iterator<Item = Refusal<'r>>);
     fn fits(&mut self, node: &NodeId, score: Score<'r>);
 }
 
 /// The observer that [`choose`] uses, which ignores all verdicts.
-struct Nobody;
+struct NoObserver;
 
-impl<'r> Audience<'r> for Nobody {
+impl<'r> Observer<'r> for NoObserver {
     fn refused(&mut self, _: &NodeId, _: impl Iterator<Item = Refusal<'r>>) {}
     fn fits(&mut self, _: &NodeId, _: Score<'r>) {}
 }
@@ -141,50 +141,54 @@ fn decide<'r, 'w>(
     preferences: &'r Preferences,
     workers: impl Iterator<Item = WorkerView<'w>> + Clone,
     seed: u64,
-    audience: &mut impl Audience<'r>,
+    observer: &mut impl Observer<'r>,
 ) -> Result<Choice<'r>, NeverPlaceable> {
-    let judge = Judge::new(requirements, preferences, workers.clone(), seed);
+    let evaluator = Evaluator::new(requirements, preferences, workers.clone(), seed);
     let mut best = Best::new(preferences.ranked_max());
     let mut tally = Tally::default();
     for worker in workers {
-        let mut refusals = judge.refusals(worker);
+        let mut refusals = evaluator.refusals(worker);
         if let Some((number, first)) = refusals.next() {
             tally.count(number, first);
-            audience.refused(worker.node, once(first).chain(refusals.map(|(_, refusal)| refusal)));
+            observer.refused(worker.node, once(first).chain(refusals.map(|(_, refusal)| refusal)));
         } else {
-            let (score, lot) = judge.score(&worker);
-            audience.fits(worker.node, score);
-            best.offer(Place { score, lot, node: worker.node });
+            let (score, tiebreak) = evaluator.score(&worker);
+            observer.fits(worker.node, score);
+            best.offer(Candidate { score, tiebreak, node: worker.node });
         }
     }
-    let ranked = best.into_ranked().map(|place| Ranked { node: place.node.clone(), score: place.score });
+    let ranked =
+        best.into_ranked().map(|candidate| Ranked { node: candidate.node.clone(), score: candidate.score });
     let ranked: Vec<_> = ranked.collect();
     if ranked.is_empty() { Err(tally.never_placeable()) } else { Ok(Choice { ranked }) }
 }
 
 /// An eligible worker with its score. A greater candidate is a better one.
-struct Place<'r, 'w> {
+struct Candidate<'r, 'w> {
     score: Score<'r>,
-    lot: u64,
+    tiebreak: u64,
     node: &'w NodeId,
 }
 
-impl Ord for Place<'_, '_> {
+impl Ord for Candidate<'_, '_> {
     fn cmp(&self, other: &Self) -> Ordering {
-        self.score.compare(&other.score).then(self.lot.cmp(&other.lot)).then(self.node.cmp(other.node))
+        self.score
+            .compare(&other.score)
+            .then(self.tiebreak.cmp(&other.tiebreak))
+            .then(self.node.cmp(other.node))
     }
 }
 
-impl PartialOrd for Place<'_, '_> {
+impl PartialOrd for Candidate<'_, '_> {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl PartialEq for Place<'_, '_> {
+impl PartialEq for Candidate<'_, '_> {
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other) == Ordering::Equal
     }
 }
 
-impl Eq for Place<'_, '_> {}
+impl Eq for Candidate<'_, '_> {}

@@ -204,12 +204,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_read_is_checked_like_what_is_made() {
+    fn deserialization_enforces_the_limits() {
         let zone: LabelPath = "zone".parse().unwrap();
-        let made = Preferences::new(Ranking::Pack(Metric::Cpu)).prefer("gpu && !spot".parse().unwrap(), 40);
-        let made = made.unwrap().spread_over(zone.clone(), Some(3)).unwrap().ranked(7);
-        let bytes = postcard::to_stdvec(&made).unwrap();
-        assert_eq!(postcard::from_bytes::<Preferences>(&bytes), Ok(made));
+        let built = Preferences::new(Ranking::Pack(Metric::Cpu)).prefer("gpu && !spot".parse().unwrap(), 40);
+        let built = built.unwrap().spread_over(zone.clone(), Some(3)).unwrap().ranked(7);
+        let bytes = postcard::to_stdvec(&built).unwrap();
+        assert_eq!(postcard::from_bytes::<Preferences>(&bytes), Ok(built));
 
         let spreads = vec![Spread { label: zone, tasks_max: None }; Preferences::SPREADS_MAX + 1];
         let (ranking, affinities) = (Ranking::Random, Vec::new());

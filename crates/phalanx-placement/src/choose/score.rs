@@ -13,7 +13,7 @@ use crate::Metric;
 const HALF: f64 = 0.5;
 
 /// The number of the job's tasks at a worker's label value, for each spread.
-pub(super) type CrowdsOf = [u32; Preferences::SPREADS_MAX];
+pub(super) type SpreadCounts = [u32; Preferences::SPREADS_MAX];
 
 /// The score of an eligible worker. It displays with its components.
 ///
@@ -22,7 +22,7 @@ pub(super) type CrowdsOf = [u32; Preferences::SPREADS_MAX];
 #[derive(Debug, Clone, Copy)]
 pub struct Score<'r> {
     preferences: &'r Preferences,
-    crowds: CrowdsOf,
+    spread_counts: SpreadCounts,
     ranking: f64,
     /// The number of tasks that the worker runs.
     tasks: u32,
@@ -36,21 +36,21 @@ impl<'r> Score<'r> {
     pub(super) fn new(
         preferences: &'r Preferences,
         worker: &WorkerView<'_>,
-        crowds: CrowdsOf,
-        lot: u64,
+        spread_counts: SpreadCounts,
+        random: u64,
     ) -> Self {
-        let ranking = ranking_of(preferences.ranking(), worker, lot);
+        let ranking = ranking_of(preferences.ranking(), worker, random);
         let (mut matched, mut weight_percent) = (0, 0);
-        for (place, affinity) in preferences.affinities().iter().enumerate() {
+        for (index, affinity) in preferences.affinities().iter().enumerate() {
             if affinity.selector.matches(worker.labels) {
-                matched |= 1 << place;
+                matched |= 1 << index;
                 weight_percent += i32::from(affinity.weight_percent);
             }
         }
         let tasks = worker.tasks;
         Self {
             preferences,
-            crowds,
+            spread_counts,
             ranking,
             tasks,
             matched,
@@ -74,44 +74,44 @@ impl<'r> Score<'r> {
     pub fn affinities(&self) -> impl Iterator<Item = &'r Affinity> {
         let matched = self.matched;
         let numbered = self.preferences.affinities().iter().enumerate();
-        numbered.filter(move |(place, _)| matched >> place & 1 == 1).map(|(_, affinity)| affinity)
+        numbered.filter(move |(index, _)| matched >> index & 1 == 1).map(|(_, affinity)| affinity)
     }
 
     /// Returns each spread with the number of the job's tasks at the worker's label value.
     pub fn crowds(&self) -> impl Iterator<Item = (&'r Spread, u32)> {
-        self.preferences.spreads().iter().zip(self.crowds)
+        self.preferences.spreads().iter().zip(self.spread_counts)
     }
 
     /// Compares two scores; the greater one is better.
     pub(super) fn compare(&self, other: &Self) -> Ordering {
         let total = self.total.total_cmp(&other.total);
-        other.crowds.cmp(&self.crowds).then(total).then(other.tasks.cmp(&self.tasks))
+        other.spread_counts.cmp(&self.spread_counts).then(total).then(other.tasks.cmp(&self.tasks))
     }
 }
 
 /// The number of tasks that reduces a worker's free share by a third.
-const TASKS_OF_A_THIRD: f64 = 64.0;
+const TASK_PENALTY_SCALE: f64 = 64.0;
 
 /// Returns the factor by which running tasks reduce a worker's free share: 1 without tasks, falling towards
 /// one half.
 ///
 /// Load reports lag task starts by seconds. Among workers with similar load, the one with fewer tasks wins.
 /// If the loads differ widely, the less loaded one wins, however many small tasks it has.
-fn beside(tasks: u32) -> f64 {
+fn task_factor(tasks: u32) -> f64 {
     let tasks = f64::from(tasks);
-    (TASKS_OF_A_THIRD + tasks) / (TASKS_OF_A_THIRD + 2.0 * tasks)
+    (TASK_PENALTY_SCALE + tasks) / (TASK_PENALTY_SCALE + 2.0 * tasks)
 }
 
-fn ranking_of(ranking: Ranking, worker: &WorkerView<'_>, lot: u64) -> f64 {
-    let free = |metric: Metric| worker.metrics.free(metric).unwrap_or(HALF) * beside(worker.tasks);
+fn ranking_of(ranking: Ranking, worker: &WorkerView<'_>, random: u64) -> f64 {
+    let free = |metric: Metric| worker.metrics.free(metric).unwrap_or(HALF) * task_factor(worker.tasks);
     // Use the upper 52 bits plus half a step, which a float holds exactly, so the result is never 0 or 1.
-    let lot = ((lot >> 12) as f64 + 0.5) / (1_u64 << 52) as f64;
+    let random = ((random >> 12) as f64 + 0.5) / (1_u64 << 52) as f64;
     match ranking {
         Ranking::LeastLoaded(metric) => free(metric),
         Ranking::Pack(metric) => 1.0 - free(metric),
         // This decreases as `-ln(u) ÷ free` grows, and is still a number when that is infinite.
-        Ranking::Weighted(metric) => 1.0 / (1.0 - lot.ln() / free(metric)),
-        Ranking::Random => lot,
+        Ranking::Weighted(metric) => 1.0 / (1.0 - random.ln() / free(metric)),
+        Ranking::Random => random,
     }
 }
 
@@ -138,17 +138,17 @@ mod tests {
     use phalanx_base::{Labels, NodeId, NodeStatus};
 
     #[test]
-    fn every_lot_gives_a_number_from_0_to_1() {
+    fn random_rankings_stay_between_0_and_1() {
         let (node, labels) = (NodeId::new("w").unwrap(), Labels::default());
-        for (used, lot) in
-            [0.0, 0.5, 1.0].into_iter().flat_map(|used| [0, 1, u64::MAX].map(|lot| (used, lot)))
+        for (used, draw) in
+            [0.0, 0.5, 1.0].into_iter().flat_map(|used| [0, 1, u64::MAX].map(|draw| (used, draw)))
         {
             let metrics = Metrics { cpu: Some(used), ..Metrics::default() };
             let worker = WorkerView { metrics, ..WorkerView::new(&node, &labels, NodeStatus::Ready) };
-            let random = ranking_of(Ranking::Random, &worker, lot);
-            assert!(0.0 < random && random < 1.0, "{lot}");
-            let weighted = ranking_of(Ranking::Weighted(Metric::Cpu), &worker, lot);
-            assert!((0.0..=1.0).contains(&weighted), "{used} {lot}: {weighted}");
+            let random = ranking_of(Ranking::Random, &worker, draw);
+            assert!(0.0 < random && random < 1.0, "{draw}");
+            let weighted = ranking_of(Ranking::Weighted(Metric::Cpu), &worker, draw);
+            assert!((0.0..=1.0).contains(&weighted), "{used} {draw}: {weighted}");
             assert_eq!(weighted == 0.0, used == 1.0);
         }
     }

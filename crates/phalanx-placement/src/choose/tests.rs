@@ -96,7 +96,7 @@ fn each_ranking_has_its_order() {
 }
 
 #[test]
-fn lots_fall_by_the_free_share() {
+fn weighted_ranking_wins_in_proportion_to_the_free_share() {
     let workers = [0.1, 0.7, 0.9, 1.0].map(|used| Worker::new(&format!("w{used}"), "").used(used));
     let wins = |ranking| {
         let mut wins = BTreeMap::<String, u32>::new();
@@ -197,7 +197,7 @@ fn a_job_spreads_over_zones_whatever_their_size_and_load() {
 }
 
 #[test]
-fn what_can_never_be_placed_says_why_at_once() {
+fn unplaceable_work_reports_its_causes() {
     let mut workers: Vec<Worker> = (0..12).map(|number| Worker::new(&format!("w{number}"), "gpu")).collect();
     for (number, worker) in workers.iter_mut().enumerate() {
         match number {
@@ -222,7 +222,7 @@ fn what_can_never_be_placed_says_why_at_once() {
 }
 
 #[test]
-fn an_explanation_names_every_reason_and_every_part() {
+fn explanation_lists_every_refusal_and_score_component() {
     let mut workers = [
         Worker::new("bad", "node;zone=c").status(NodeStatus::Standby).used(0.953),
         Worker::new("good", "gpu,node;zone=a").used(0.25),
@@ -248,10 +248,10 @@ fn an_explanation_names_every_reason_and_every_part() {
          0.750, +0.20 for zone=a, 1 task of the job in its zone\nold has version 1 of class resize, not \
          2, has spot\nout is excluded"
     );
-    let nobody = explain(&requirements, &preferences, views(&workers[..1]), 7).to_string();
+    let unplaceable = explain(&requirements, &preferences, views(&workers[..1]), 7).to_string();
     assert!(
-        nobody.starts_with("not placeable: of 1 worker: 1 lacks class resize version 2\nbad lacks"),
-        "{nobody}"
+        unplaceable.starts_with("not placeable: of 1 worker: 1 lacks class resize version 2\nbad lacks"),
+        "{unplaceable}"
     );
 }
 
@@ -340,14 +340,14 @@ fn any_preferences() -> impl Strategy<Value = Preferences> {
 }
 
 /// Counts the job's tasks in a worker's zone, naively.
-fn crowd(workers: &[Worker], worker: &Worker) -> u32 {
+fn tasks_in_zone(workers: &[Worker], worker: &Worker) -> u32 {
     let zone =
         |worker: &Worker| worker.labels.item("n").and_then(|item| item.value("zone").map(str::to_owned));
     workers.iter().filter(|other| zone(other) == zone(worker)).map(|other| other.tasks_of_job).sum()
 }
 
 /// Whether a worker is eligible, computed independently of the code under test.
-fn will_do(
+fn is_eligible(
     requirements: &Requirements,
     preferences: &Preferences,
     workers: &[Worker],
@@ -367,29 +367,29 @@ fn will_do(
         && preferences
             .spreads()
             .iter()
-            .all(|spread| spread.tasks_max.is_none_or(|max| crowd(workers, worker) < max))
+            .all(|spread| spread.tasks_max.is_none_or(|max| tasks_in_zone(workers, worker) < max))
 }
 
 proptest! {
     #[test]
-    fn equal_workers_get_equally_many_and_none_more_than_it_may_have(
-        workers in 1..9_usize, count in 0..120_u64, used in 0.0..=1.0, room in 0..4_u32
+    fn equal_workers_get_equal_task_counts_within_the_limit(
+        workers in 1..9_usize, count in 0..120_u64, used in 0.0..=1.0, slack in 0..4_u32
     ) {
         let workers: Vec<_> = (0..workers).map(|number| Worker::new(&format!("w{number}"), "").used(used)).collect();
         let fair = u32::try_from(count.div_ceil(workers.len() as u64)).unwrap();
-        let requirements = Requirements { tasks_max: Some(fair + room), ..Requirements::default() };
+        let requirements = Requirements { tasks_max: Some(fair + slack), ..Requirements::default() };
         let tasks = placed(workers, &requirements, count);
         prop_assert!(tasks.iter().max().unwrap() - tasks.iter().min().unwrap() <= 1, "{:?}", tasks);
         prop_assert!(tasks.iter().all(|tasks| *tasks <= fair));
     }
 
     #[test]
-    fn a_choice_is_the_best_of_those_that_will_do(
+    fn choice_is_the_best_eligible_workers(
         workers in any_workers(), requirements in any_requirements(), preferences in any_preferences(), seed: u64
     ) {
         let mut fit: Vec<&Worker> = workers
             .iter()
-            .filter(|worker| will_do(&requirements, &preferences, &workers, worker))
+            .filter(|worker| is_eligible(&requirements, &preferences, &workers, worker))
             .collect();
         let choice = match choose(&requirements, &preferences, views(&workers), seed) {
             Ok(choice) => choice,
@@ -409,7 +409,7 @@ proptest! {
                 let is_pack = matches!(preferences.ranking(), Ranking::Pack(_));
                 let liked = preferences.affinities().iter().filter(|affinity| affinity.selector.matches(&worker.labels));
                 let liked: f64 = liked.map(|affinity| f64::from(affinity.weight_percent) / 100.0).sum();
-                (if is_spread { crowd(&workers, worker) } else { 0 }, -(if is_pack { 1.0 - free } else { free } + liked))
+                (if is_spread { tasks_in_zone(&workers, worker) } else { 0 }, -(if is_pack { 1.0 - free } else { free } + liked))
             };
             fit.sort_by(|a, b| value(a).partial_cmp(&value(b)).unwrap());
             let is_near = |one: f64, other: f64| (one - other).abs() < 1e-9;
@@ -423,7 +423,7 @@ proptest! {
     }
 
     #[test]
-    fn the_order_of_the_workers_decides_nothing_and_what_is_explained_is_what_is_chosen(
+    fn worker_order_is_irrelevant_and_explain_matches_choose(
         workers in any_workers(), requirements in any_requirements(), preferences in any_preferences(), seed: u64
     ) {
         let one = choose(&requirements, &preferences, views(&workers), seed);
@@ -436,13 +436,13 @@ proptest! {
         prop_assert_eq!(explained.verdicts.len(), workers.len());
         for ((_, verdict), worker) in explained.verdicts.iter().zip(&workers) {
             let is_refused = matches!(verdict, Verdict::Refused(reasons) if !reasons.is_empty());
-            prop_assert_eq!(is_refused, !will_do(&requirements, &preferences, &workers, worker));
+            prop_assert_eq!(is_refused, !is_eligible(&requirements, &preferences, &workers, worker));
         }
         if let Err(never) = &one {
             // Permanent conditions are checked first, so `may_pass` is true only if waiting can help.
-            let lasting = |refusal: &Refusal<'_>| refusal.condition().is_lasting();
+            let is_permanent = |refusal: &Refusal<'_>| refusal.condition().is_lasting();
             let may_pass = explained.verdicts.iter().any(|(_, verdict)| match verdict {
-                Verdict::Refused(refusals) => !refusals.iter().any(lasting),
+                Verdict::Refused(refusals) => !refusals.iter().any(is_permanent),
                 Verdict::Fits(_) => true,
             });
             prop_assert_eq!(never.may_pass(), may_pass);

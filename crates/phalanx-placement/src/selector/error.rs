@@ -30,7 +30,7 @@ pub enum SelectorError {
         at: usize,
     },
     /// A name, key or value contains a character that must be escaped.
-    #[error("{found:?} at byte {at} {}; to use it in a name, write {}", no_sign(*.found), escaped(*.found))]
+    #[error("{found:?} at byte {at} {}; to use it in a name, write {}", forbidden_reason(*.found), escaped(*.found))]
     Forbidden {
         /// The character that must be escaped.
         found: char,
@@ -130,12 +130,12 @@ fn or_end(found: Option<char>) -> String {
     found.map_or_else(|| "the end".to_owned(), |found| format!("{found:?}"))
 }
 
-fn no_sign(found: char) -> &'static str {
+fn forbidden_reason(found: char) -> &'static str {
     if matches!(found, '"' | '\'') { "has no closing quote" } else { "is not an operator" }
 }
 
 fn escaped(found: char) -> String {
     let mut text = String::new();
-    super::word::escape_into(found, &mut text);
+    super::token::escape_into(found, &mut text);
     text
 }

@@ -8,7 +8,7 @@ use std::fmt::{self, Write as _};
 use phalanx_base::Labels;
 
 use super::LabelPath;
-use super::word::print_into;
+use super::token::print_into;
 
 /// A test of one label.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,34 +45,34 @@ impl Expression {
     pub(super) fn matches(&self, labels: &Labels) -> bool {
         match self {
             Self::Term(term) => term.matches(labels),
-            Self::All(parts) => parts.iter().all(|part| part.matches(labels)),
-            Self::Any(parts) => parts.iter().any(|part| part.matches(labels)),
-            Self::Not(part) => !part.matches(labels),
+            Self::All(operands) => operands.iter().all(|operand| operand.matches(labels)),
+            Self::Any(operands) => operands.iter().any(|operand| operand.matches(labels)),
+            Self::Not(operand) => !operand.matches(labels),
         }
     }
 
-    pub(super) fn all(parts: Vec<Self>) -> Self {
-        let flat = parts.into_iter().flat_map(|part| match part {
+    pub(super) fn all(operands: Vec<Self>) -> Self {
+        let flat = operands.into_iter().flat_map(|operand| match operand {
             Self::All(inner) => inner,
             other => vec![other],
         });
         Self::one_or(flat.collect(), Self::All)
     }
 
-    pub(super) fn any(parts: Vec<Self>) -> Self {
-        let flat = parts.into_iter().flat_map(|part| match part {
+    pub(super) fn any(operands: Vec<Self>) -> Self {
+        let flat = operands.into_iter().flat_map(|operand| match operand {
             Self::Any(inner) => inner,
             other => vec![other],
         });
         Self::one_or(flat.collect(), Self::Any)
     }
 
-    fn one_or(mut parts: Vec<Self>, join: impl Fn(Vec<Self>) -> Self) -> Self {
-        match parts.pop() {
-            Some(only) if parts.is_empty() => only,
+    fn one_or(mut operands: Vec<Self>, join: impl Fn(Vec<Self>) -> Self) -> Self {
+        match operands.pop() {
+            Some(only) if operands.is_empty() => only,
             last => {
-                parts.extend(last);
-                join(parts)
+                operands.extend(last);
+                join(operands)
             }
         }
     }
@@ -80,13 +80,13 @@ impl Expression {
     pub(super) fn negated(self) -> Self {
         match self {
             Self::Term(term) => Self::Term(Term { is_negated: !term.is_negated, ..term }),
-            Self::Not(part) => *part,
+            Self::Not(operand) => *operand,
             list => Self::Not(Box::new(list)),
         }
     }
 
     /// Prints the expression as an operand of `&&`, in parentheses if necessary.
-    pub(super) fn print_as_part(&self, text: &mut String) {
+    pub(super) fn print_as_operand(&self, text: &mut String) {
         if matches!(self, Self::Any(_)) {
             text.push('(');
             self.print_into(text);
@@ -99,11 +99,11 @@ impl Expression {
     pub(super) fn print_into(&self, text: &mut String) {
         match self {
             Self::Term(term) => term.print_into(text),
-            Self::All(parts) => join_into(parts, " && ", text, Self::print_as_part),
-            Self::Any(parts) => join_into(parts, " || ", text, Self::print_into),
-            Self::Not(part) => {
+            Self::All(operands) => join_into(operands, " && ", text, Self::print_as_operand),
+            Self::Any(operands) => join_into(operands, " || ", text, Self::print_into),
+            Self::Not(operand) => {
                 text.push_str("!(");
-                part.print_into(text);
+                operand.print_into(text);
                 text.push(')');
             }
         }
@@ -111,12 +111,17 @@ impl Expression {
 }
 
 /// Prints each operand, with a separator between them.
-pub(super) fn join_into<T>(parts: &[T], separator: &str, text: &mut String, print: impl Fn(&T, &mut String)) {
-    for (place, part) in parts.iter().enumerate() {
-        if place > 0 {
+pub(super) fn join_into<T>(
+    operands: &[T],
+    separator: &str,
+    text: &mut String,
+    print: impl Fn(&T, &mut String),
+) {
+    for (index, operand) in operands.iter().enumerate() {
+        if index > 0 {
             text.push_str(separator);
         }
-        print(part, text);
+        print(operand, text);
     }
 }
 

@@ -4,15 +4,15 @@
 //! A selector is a parsed value, so that it can be validated on input, printed in explanations, and evaluated
 //! for many workers without parsing it again.
 
-mod checks;
 mod error;
 mod expression;
-mod near;
+mod health_checks;
+mod locality;
 mod parse;
 mod path;
 #[cfg(test)]
 mod tests;
-mod word;
+mod token;
 
 use std::fmt;
 use std::str::FromStr;
@@ -80,9 +80,9 @@ impl Selector {
 
     /// Escapes a label name, key or value, for building a selector from arbitrary strings.
     #[must_use]
-    pub fn escape(word: &str) -> String {
+    pub fn escape(token: &str) -> String {
         let mut text = String::new();
-        word::print_into(word, &mut text);
+        token::print_into(token, &mut text);
         text
     }
 
@@ -90,7 +90,9 @@ impl Selector {
         let mut text = String::new();
         match self.clauses.as_slice() {
             [Clause(only)] => only.print_into(&mut text),
-            clauses => join_into(clauses, " && ", &mut text, |Clause(part), text| part.print_as_part(text)),
+            clauses => join_into(clauses, " && ", &mut text, |Clause(expression), text| {
+                expression.print_as_operand(text)
+            }),
         }
         text
     }
@@ -130,9 +132,9 @@ impl Clause {
 impl FromStr for Selector {
     type Err = SelectorError;
     fn from_str(text: &str) -> Result<Self, SelectorError> {
-        let clauses = match parse::Parser::new(text)?.whole()? {
+        let clauses = match parse::Parser::new(text)?.parse_selector()? {
             None => Vec::new(),
-            Some(Expression::All(parts)) => parts.into_iter().map(Clause).collect(),
+            Some(Expression::All(operands)) => operands.into_iter().map(Clause).collect(),
             Some(other) => vec![Clause(other)],
         };
         let selector = Self { clauses };

@@ -18,10 +18,10 @@ use phalanx_base::{ItemError, ItemPart};
 
 use super::error::Expected;
 use super::expression::{Expression, Term};
-use super::{LabelPath, Selector, SelectorError, word};
+use super::{LabelPath, Selector, SelectorError, token};
 
 /// Operators of other languages, each with its spelling in selectors.
-const INSTEAD: &[(&str, &str)] =
+const FOREIGN_OPERATORS: &[(&str, &str)] =
     &[("and", "&&"), ("AND", "&&"), ("or", "||"), ("OR", "||"), ("is", "="), ("IN", "in"), ("NOT", "not in")];
 
 pub(super) struct Parser<'a> {
@@ -42,7 +42,7 @@ impl<'a> Parser<'a> {
     }
 
     /// Parses the entire text as a selector. Returns `None` if it is only white space.
-    pub(super) fn whole(mut self) -> Result<Option<Expression>, SelectorError> {
+    pub(super) fn parse_selector(mut self) -> Result<Option<Expression>, SelectorError> {
         if self.rest().is_empty() {
             return Ok(None);
         }
@@ -51,26 +51,26 @@ impl<'a> Parser<'a> {
     }
 
     /// Parses the entire text as a label path.
-    pub(super) fn whole_path(mut self) -> Result<LabelPath, SelectorError> {
+    pub(super) fn parse_path(mut self) -> Result<LabelPath, SelectorError> {
         let path = self.path()?;
         if self.rest().is_empty() { Ok(path) } else { Err(self.expected(Expected::PathEnd)) }
     }
 
     fn any(&mut self) -> Result<Expression, SelectorError> {
-        let mut parts = vec![self.all()?];
+        let mut operands = vec![self.all()?];
         while self.take("||") {
-            parts.push(self.all()?);
+            operands.push(self.all()?);
         }
-        Ok(Expression::any(parts))
+        Ok(Expression::any(operands))
     }
 
     fn all(&mut self) -> Result<Expression, SelectorError> {
-        let mut parts = vec![self.unary()?];
+        let mut operands = vec![self.unary()?];
         while self.take("&&") || self.take(",") {
-            parts.push(self.unary()?);
+            operands.push(self.unary()?);
         }
         self.refuse_other_connectives()?;
-        Ok(Expression::all(parts))
+        Ok(Expression::all(operands))
     }
 
     /// Rejects `&`, `|` and `;` after a term, and suggests the correct operator.
@@ -120,20 +120,20 @@ impl<'a> Parser<'a> {
             return Err(SelectorError::TooManyTerms { at: start });
         }
         self.terms += 1;
-        let (values, is_negated) = self.test(start)?;
+        let (values, is_negated) = self.comparison(start)?;
         Ok(Expression::Term(Term { path, values, is_negated }))
     }
 
     /// Parses the comparison after the path of the term at `start`. Returns the values, and whether the test
     /// is negated.
-    fn test(&mut self, start: usize) -> Result<(Vec<String>, bool), SelectorError> {
+    fn comparison(&mut self, start: usize) -> Result<(Vec<String>, bool), SelectorError> {
         if self.take("!=") {
             return Ok((vec![self.value()?], true));
         }
         if self.take("==") || self.take("=") {
             return Ok((vec![self.value()?], false));
         }
-        match self.peek_word() {
+        match self.peek_token() {
             "in" => self.at += "in".len(),
             "notin" => {
                 self.at += "notin".len();
@@ -142,7 +142,7 @@ impl<'a> Parser<'a> {
             "not" => {
                 self.at += "not".len();
                 self.skip_space();
-                if self.peek_word() != "in" {
+                if self.peek_token() != "in" {
                     return Err(self.expected(Expected::In));
                 }
                 self.at += "in".len();
@@ -155,21 +155,21 @@ impl<'a> Parser<'a> {
     }
 
     /// Builds the error for a token or parenthesis that follows the path at `start` but is not an operator.
-    fn no_operator(&self, start: usize, word: &str) -> SelectorError {
+    fn no_operator(&self, start: usize, token: &str) -> SelectorError {
         let before = self.text[start..self.at].trim_end();
         if matches!(before, "not" | "NOT") {
             return SelectorError::Instead { found: "not", instead: "!", at: start };
         }
-        match INSTEAD.iter().find(|(found, _)| *found == word) {
+        match FOREIGN_OPERATORS.iter().find(|(found, _)| *found == token) {
             Some((found, instead)) => SelectorError::Instead { found, instead, at: self.at },
             None => self.expected(Expected::Operator),
         }
     }
 
     fn value(&mut self) -> Result<String, SelectorError> {
-        let value = self.word(ItemPart::Value)?;
-        let word = self.peek_word();
-        if let Some((found, instead)) = INSTEAD.iter().find(|(found, _)| *found == word) {
+        let value = self.token(ItemPart::Value)?;
+        let token = self.peek_token();
+        if let Some((found, instead)) = FOREIGN_OPERATORS.iter().find(|(found, _)| *found == token) {
             return Err(SelectorError::Instead { found, instead, at: self.at });
         }
         Ok(value)
@@ -184,7 +184,7 @@ impl<'a> Parser<'a> {
         let mut values: Vec<String> = Vec::new();
         loop {
             let at = self.at;
-            let value = self.word(ItemPart::Value)?;
+            let value = self.token(ItemPart::Value)?;
             if value.is_empty() {
                 let end = self.rest().is_empty();
                 return Err(if end {
@@ -214,28 +214,28 @@ impl<'a> Parser<'a> {
     }
 
     fn path(&mut self) -> Result<LabelPath, SelectorError> {
-        if self.peek_word().is_empty() && word::quoted(self.rest()).is_none() {
+        if self.peek_token().is_empty() && token::quoted(self.rest()).is_none() {
             return Err(self.expected(Expected::Term));
         }
-        let first = self.word(ItemPart::Key)?;
+        let first = self.token(ItemPart::Key)?;
         if !self.take(";") {
             return Ok(LabelPath { item: None, key: first });
         }
-        let key = self.word(ItemPart::Key)?;
+        let key = self.token(ItemPart::Key)?;
         Ok(LabelPath { item: Some(first), key })
     }
 
     /// Parses the next token and the white space after it, and validates the token as this part of a label.
-    fn word(&mut self, part: ItemPart) -> Result<String, SelectorError> {
+    fn token(&mut self, part: ItemPart) -> Result<String, SelectorError> {
         let at = self.at;
-        let (raw, word) = match word::quoted(self.rest()) {
-            Some((raw, word)) => (raw, word.to_owned()),
-            None => (self.peek_word(), word::decode(self.peek_word(), at)?),
+        let (raw, token) = match token::quoted(self.rest()) {
+            Some((raw, token)) => (raw, token.to_owned()),
+            None => (self.peek_token(), token::decode(self.peek_token(), at)?),
         };
-        let reason = if word.is_empty() && part != ItemPart::Value {
+        let reason = if token.is_empty() && part != ItemPart::Value {
             Some(ItemError::Empty { part })
-        } else if word.len() > part.length_max() {
-            Some(ItemError::TooLong { part, length: word.len() })
+        } else if token.len() > part.length_max() {
+            Some(ItemError::TooLong { part, length: token.len() })
         } else {
             None
         };
@@ -244,7 +244,7 @@ impl<'a> Parser<'a> {
         }
         self.at += raw.len();
         self.skip_space();
-        Ok(word)
+        Ok(token)
     }
 
     fn rest(&self) -> &'a str {
@@ -255,18 +255,18 @@ impl<'a> Parser<'a> {
         self.rest().chars().next()
     }
 
-    fn peek_word(&self) -> &'a str {
+    fn peek_token(&self) -> &'a str {
         let rest = self.rest();
-        &rest[..rest.find(word::is_end).unwrap_or(rest.len())]
+        &rest[..rest.find(token::is_end).unwrap_or(rest.len())]
     }
 
-    fn take(&mut self, sign: &str) -> bool {
-        let is_there = self.rest().starts_with(sign);
-        if is_there {
-            self.at += sign.len();
+    fn take(&mut self, symbol: &str) -> bool {
+        let is_match = self.rest().starts_with(symbol);
+        if is_match {
+            self.at += symbol.len();
             self.skip_space();
         }
-        is_there
+        is_match
     }
 
     fn skip_space(&mut self) {

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::SelectorError;
 use super::parse::Parser;
-use super::word::print_into;
+use super::token::print_into;
 
 /// The name of a label. `gpu` means the item `gpu` or the key `gpu` of any item; `core;group` means the key
 /// `group` of the item `core`. The syntax is that of [`Labels`], with the escapes of a
@@ -41,7 +41,7 @@ impl LabelPath {
 impl FromStr for LabelPath {
     type Err = SelectorError;
     fn from_str(text: &str) -> Result<Self, SelectorError> {
-        Parser::new(text)?.whole_path()
+        Parser::new(text)?.parse_path()
     }
 }
 

@@ -18,7 +18,7 @@ fn refusal(text: &str) -> SelectorError {
 }
 
 #[test]
-fn selectors_read_labels_as_people_expect() {
+fn selectors_match_labels_as_documented() {
     let worker = labels("core;group=group1;master,gpu,node;zone=a;rack=;empty");
     for (text, is_met) in [
         ("", true),
@@ -53,7 +53,7 @@ fn selectors_read_labels_as_people_expect() {
 }
 
 #[test]
-fn one_meaning_has_one_text() {
+fn equivalent_selectors_print_identically() {
     for (given, printed) in [
         (" \t", ""),
         ("a,b", "a && b"),
@@ -82,7 +82,7 @@ fn one_meaning_has_one_text() {
 }
 
 #[test]
-fn refusals_say_where_and_what_to_write() {
+fn errors_give_the_position_and_a_fix() {
     let expected = |expected, found, at| SelectorError::Expected { expected, found, at };
     let instead = |found, instead, at| SelectorError::Instead { found, instead, at };
     for (text, refused) in [
@@ -159,10 +159,10 @@ enum Model {
     Not(Box<Model>),
 }
 
-const WORDS: [&str; 6] = ["a", "b", "in", "not", "ü,% ", "(*)"];
+const TOKENS: [&str; 6] = ["a", "b", "in", "not", "ü,% ", "(*)"];
 
-fn escaped(word: &str) -> String {
-    word.bytes().map(|byte| format!("%{byte:02x}")).collect()
+fn escaped(token: &str) -> String {
+    token.bytes().map(|byte| format!("%{byte:02x}")).collect()
 }
 
 impl Model {
@@ -172,8 +172,8 @@ impl Model {
             Some(item) => format!("{} ;{}", escaped(item), escaped(key)),
             None => escaped(key),
         };
-        let join = |parts: &[Model], sign: &str| {
-            parts.iter().map(|part| format!("({})", part.text())).collect::<Vec<_>>().join(sign)
+        let join = |operands: &[Model], operator: &str| {
+            operands.iter().map(|operand| format!("({})", operand.text())).collect::<Vec<_>>().join(operator)
         };
         match self {
             Self::Has(item, key) => path(item, key),
@@ -182,55 +182,55 @@ impl Model {
                 let operator = if *is_negated { "not in" } else { "in" };
                 format!("{} {operator}({})", path(item, key), values.join(","))
             }
-            Self::And(parts) => join(parts, "&&"),
-            Self::Or(parts) => join(parts, " ||"),
-            Self::Not(part) => format!("! ({})", part.text()),
+            Self::And(operands) => join(operands, "&&"),
+            Self::Or(operands) => join(operands, " ||"),
+            Self::Not(operand) => format!("! ({})", operand.text()),
         }
     }
 
-    fn holds(&self, facts: &[(String, Option<String>, Option<String>)]) -> bool {
-        let of = |own: &Option<&str>, item: &str| own.is_none_or(|own| own == item);
+    fn holds(&self, flat_labels: &[(String, Option<String>, Option<String>)]) -> bool {
+        let matches_item = |own: &Option<&str>, item: &str| own.is_none_or(|own| own == item);
         match self {
-            Self::Has(item, key) => facts.iter().any(|(name, own_key, _)| {
-                own_key.as_deref() == Some(*key) && of(item, name) || item.is_none() && name == key
+            Self::Has(item, key) => flat_labels.iter().any(|(name, own_key, _)| {
+                own_key.as_deref() == Some(*key) && matches_item(item, name) || item.is_none() && name == key
             }),
             Self::OneOf(item, key, values, is_negated) => {
-                let holds = facts.iter().any(|(name, own_key, value)| {
+                let holds = flat_labels.iter().any(|(name, own_key, value)| {
                     let known = value.as_deref().is_some_and(|value| values.contains(&value));
-                    of(item, name) && own_key.as_deref() == Some(*key) && known
+                    matches_item(item, name) && own_key.as_deref() == Some(*key) && known
                 });
                 holds != *is_negated
             }
-            Self::And(parts) => parts.iter().all(|part| part.holds(facts)),
-            Self::Or(parts) => parts.iter().any(|part| part.holds(facts)),
-            Self::Not(part) => !part.holds(facts),
+            Self::And(operands) => operands.iter().all(|operand| operand.holds(flat_labels)),
+            Self::Or(operands) => operands.iter().any(|operand| operand.holds(flat_labels)),
+            Self::Not(operand) => !operand.holds(flat_labels),
         }
     }
 }
 
-fn word() -> impl Strategy<Value = &'static str> {
-    prop::sample::select(WORDS.as_slice())
+fn token() -> impl Strategy<Value = &'static str> {
+    prop::sample::select(TOKENS.as_slice())
 }
 
 fn model() -> impl Strategy<Value = Model> {
-    let path = || (prop::option::weighted(0.3, word()), word());
+    let path = || (prop::option::weighted(0.3, token()), token());
     let leaf = prop_oneof![
         path().prop_map(|(item, key)| Model::Has(item, key)),
-        (path(), prop::collection::vec(word(), 1..4), any::<bool>())
+        (path(), prop::collection::vec(token(), 1..4), any::<bool>())
             .prop_map(|((item, key), values, is_negated)| Model::OneOf(item, key, values, is_negated)),
     ];
     leaf.prop_recursive(3, 16, 3, |inner| {
         prop_oneof![
             prop::collection::vec(inner.clone(), 2..4).prop_map(Model::And),
             prop::collection::vec(inner.clone(), 2..4).prop_map(Model::Or),
-            inner.prop_map(|part| Model::Not(Box::new(part))),
+            inner.prop_map(|operand| Model::Not(Box::new(operand))),
         ]
     })
 }
 
 fn any_labels() -> impl Strategy<Value = Labels> {
-    let keys = prop::collection::btree_map(word(), prop::option::of(word()), 0..4);
-    prop::collection::btree_map(word(), keys, 0..4).prop_map(|items| {
+    let keys = prop::collection::btree_map(token(), prop::option::of(token()), 0..4);
+    prop::collection::btree_map(token(), keys, 0..4).prop_map(|items| {
         let mut labels = Labels::default();
         for (name, keys) in items {
             let item = keys.into_iter().fold(Item::new(name).unwrap(), |item, (key, value)| match value {
@@ -243,21 +243,21 @@ fn any_labels() -> impl Strategy<Value = Labels> {
     })
 }
 
-fn facts(labels: &Labels) -> Vec<(String, Option<String>, Option<String>)> {
-    let mut facts = Vec::new();
+fn flat_labels(labels: &Labels) -> Vec<(String, Option<String>, Option<String>)> {
+    let mut flat_labels = Vec::new();
     for item in labels.items() {
-        facts.push((item.name().to_owned(), None, None));
+        flat_labels.push((item.name().to_owned(), None, None));
         for (key, value) in item.keys() {
-            facts.push((item.name().to_owned(), Some(key.to_owned()), value.map(str::to_owned)));
+            flat_labels.push((item.name().to_owned(), Some(key.to_owned()), value.map(str::to_owned)));
         }
     }
-    facts
+    flat_labels
 }
 
 proptest! {
     #[test]
-    fn any_word_of_labels_can_be_selected(item in "(?s).{1,12}", key in "(?s).{1,12}", value in "(?s).{0,12}") {
-        let written = [&item, &key, &value].map(|word| Selector::escape(word));
+    fn any_label_text_can_be_selected(item in "(?s).{1,12}", key in "(?s).{1,12}", value in "(?s).{0,12}") {
+        let written = [&item, &key, &value].map(|token| Selector::escape(token));
         let selector = selector(&format!("{};{}={}", written[0], written[1], written[2]));
         let mut labels = Labels::default();
         labels.update(Item::new(item).unwrap().with_value(key, value).unwrap()).unwrap();
@@ -265,9 +265,9 @@ proptest! {
     }
 
     #[test]
-    fn a_selector_means_what_the_model_means(model in model(), labels in any_labels()) {
+    fn selectors_agree_with_the_model(model in model(), labels in any_labels()) {
         let selector = selector(&model.text());
-        prop_assert_eq!(selector.matches(&labels), model.holds(&facts(&labels)));
+        prop_assert_eq!(selector.matches(&labels), model.holds(&flat_labels(&labels)));
         let printed = selector.to_string();
         prop_assert_eq!(printed.parse::<Selector>(), Ok(selector.clone()), "{}", printed);
         prop_assert_eq!(selector.to_string(), printed);
@@ -278,7 +278,7 @@ proptest! {
     }
 
     #[test]
-    fn any_text_parses_or_is_refused_in_its_bounds(
+    fn any_text_parses_or_fails_at_a_valid_position(
         text in prop_oneof!["(?s).{0,60}", "([a-c ]|in|not|!|=|==|&&|\\|\\||\\(|\\)|,|;|%2C|%|é|<){0,24}"]
     ) {
         match text.parse::<Selector>() {

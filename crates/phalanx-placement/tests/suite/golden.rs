@@ -102,7 +102,7 @@ fn a_hundred_and_twenty_eight_nodes() {
 }
 
 #[test]
-fn heirs_of_equal_nodes() {
+fn successor_standbys_of_four_nodes() {
     let nodes = [("a", 1, ""), ("b", 1, ""), ("c", 1, ""), ("d", 2, "")];
     let placement = Placement::with_heirs(&roster(&nodes));
     assert_eq!(lines(&placement), ["d a b", "c b d", "b a c", "c d b", "c b d", "b c a", "c b a", "d c a"]);

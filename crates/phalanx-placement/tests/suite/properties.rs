@@ -67,7 +67,7 @@ fn few_partitions_move_in_clusters_of_every_size() {
 }
 
 #[test]
-fn standbys_stand_in_other_zones_where_there_are_any() {
+fn standbys_are_in_other_zones_where_possible() {
     let zones = |names: &[&str]| -> Vec<RosterEntry> {
         (0..).zip(names).map(|(number, zone)| entry(&format!("c{number}"), 1, zone)).collect()
     };
@@ -98,7 +98,7 @@ fn standbys_stand_in_other_zones_where_there_are_any() {
 }
 
 #[test]
-fn what_a_node_leaves_goes_to_its_heirs() {
+fn partitions_of_a_leaving_node_go_to_their_first_standbys() {
     for (size, weights, zones) in [(2, 1, 1), (3, 1, 3), (4, 3, 1), (9, 1, 3), (32, 4, 5)] {
         let zoned = |number: usize| {
             entry(
@@ -114,21 +114,23 @@ fn what_a_node_leaves_goes_to_its_heirs() {
         let after = placement(&entries);
         let zone_of =
             |node: &NodeId| entries.iter().find(|entry| entry.node == *node).map(|entry| &entry.zone);
-        let (mut all, mut heirs) = (0, 0);
+        let (mut all, mut predicted) = (0, 0);
         for partition in partitions() {
             let owner = before.owner(partition).unwrap();
             assert_eq!(owner.node, scattered.owner(partition).unwrap().node);
             assert_eq!(owner.standbys.len(), (size - 1).min(2));
             if owner.node == left.node {
-                (all, heirs) =
-                    (all + 1, heirs + usize::from(owner.standbys[0] == after.owner(partition).unwrap().node));
+                (all, predicted) = (
+                    all + 1,
+                    predicted + usize::from(owner.standbys[0] == after.owner(partition).unwrap().node),
+                );
                 let is_away = |node: &NodeId| zone_of(node) != Some(&left.zone);
                 assert!(zones == 1 || owner.standbys.iter().any(is_away), "{owner:?}");
             }
         }
         assert!(
-            heirs * 20 >= all * 19,
-            "only {heirs} of {all} partitions go to their first standby in a cluster of {size}"
+            predicted * 20 >= all * 19,
+            "only {predicted} of {all} partitions go to their first standby in a cluster of {size}"
         );
     }
 }
@@ -146,7 +148,7 @@ fn a_small_cluster_has_fewer_standbys() {
 }
 
 #[test]
-fn only_active_nodes_own() {
+fn only_active_nodes_own_partitions() {
     let mut entries: Vec<_> = ["a", "b", "c", "d"].map(|name| entry(name, 1, "")).to_vec();
     for (entry, state) in
         entries.iter_mut().zip([RosterState::Joining, RosterState::Draining, RosterState::Gone])
@@ -157,12 +159,12 @@ fn only_active_nodes_own() {
     assert_eq!(placement(&entries).owner_nodes(), std::slice::from_ref(&only));
     assert_eq!(placement(&entries).share(&only), Partition::COUNT);
     entries[3].state = RosterState::Gone;
-    let nobody = placement(&entries);
-    assert_eq!((nobody.owner_of(&only), nobody.share(&only)), (None, 0));
+    let empty = placement(&entries);
+    assert_eq!((empty.owner_of(&only), empty.share(&only)), (None, 0));
 }
 
 #[test]
-fn a_roster_beyond_the_cap_and_absurd_weights_are_borne() {
+fn oversized_rosters_and_weights_are_clamped() {
     let entries: Vec<_> = (0..300).map(|number| entry(&format!("c{number:03}"), 1, "z")).collect();
     let placement = placement(&entries);
     assert_eq!(placement.owner_nodes().len(), Placement::NODES_MAX);
@@ -173,8 +175,8 @@ fn a_roster_beyond_the_cap_and_absurd_weights_are_borne() {
 
 /// Generates a roster of fewer than 12 nodes with arbitrary names, weights and zones.
 fn rosters() -> impl Strategy<Value = Vec<RosterEntry>> {
-    let facts = (1_u16..=4, "[ab]?", 1_u64..9, any::<u64>());
-    prop::collection::btree_map("[a-zA-Z0-9._-]{1,12}", facts, 1..12).prop_map(|entries| {
+    let attributes = (1_u16..=4, "[ab]?", 1_u64..9, any::<u64>());
+    prop::collection::btree_map("[a-zA-Z0-9._-]{1,12}", attributes, 1..12).prop_map(|entries| {
         let make = |(name, (weight, zone, version, boot)): (String, (u16, String, u64, u64))| RosterEntry {
             version,
             generation: Generation::from_u64(boot),

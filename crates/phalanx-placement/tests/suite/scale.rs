@@ -76,10 +76,10 @@ fn a_choice_among_a_hundred_thousand_workers_is_quick() {
     };
     let (_, few) =
         timed("a selector of four terms, class, limit", || choose(&strict, &plain, views.clone(), 1).is_ok());
-    let lots = Preferences::new(Ranking::Weighted(Metric::Mix)).ranked(Preferences::RANKED_MAX);
-    let lots = lots.prefer("gpu".parse().expect("a selector"), 20).expect("one affinity");
-    let (_, lot) =
-        timed("weighted, an affinity, 64 ranked", || choose(&open, &lots, views.clone(), 1).is_ok());
+    let weighted = Preferences::new(Ranking::Weighted(Metric::Mix)).ranked(Preferences::RANKED_MAX);
+    let weighted = weighted.prefer("gpu".parse().expect("a selector"), 20).expect("one affinity");
+    let (_, random) =
+        timed("weighted, an affinity, 64 ranked", || choose(&open, &weighted, views.clone(), 1).is_ok());
     let spread =
         Preferences::default().spread_over("zone".parse().expect("a label"), None).expect("one spread");
     let spread = spread.spread_over("rack".parse().expect("a label"), None).expect("two spreads");
@@ -87,6 +87,6 @@ fn a_choice_among_a_hundred_thousand_workers_is_quick() {
     timed("explained", || explain(&strict, &plain, views.clone(), 1).verdicts.len());
     let (assignees, _) = timed("workers for keys", || Assignees::new(&open, views.clone()));
     let (_, key) = timed("a worker for a key", || assignees.assign(b"device-7").is_some());
-    let slowest = [all, few, lot, spread, key].into_iter().max().unwrap_or_default();
+    let slowest = [all, few, random, spread, key].into_iter().max().unwrap_or_default();
     assert!(slowest < CHOICE_MAX, "{slowest:?}");
 }

@@ -41,14 +41,14 @@ fn begin(world: &Arc<World>, number: u64, fault: &Fault) {
                 to: addresses(world, to),
                 both_ways: *both_ways,
             };
-            world.wire.begin(number, condition);
+            world.network.begin(number, condition);
         }
         Fault::Crash { node, silent, wipe } => {
             let machine = world.machine(node);
             machine.hold();
             world.end(node, true);
             if *silent {
-                world.wire.switch(machine.ip, false);
+                world.network.set_power(machine.ip, false);
             }
             if *wipe {
                 machine.disk.wipe();
@@ -70,16 +70,16 @@ fn begin(world: &Arc<World>, number: u64, fault: &Fault) {
 
 fn end(world: &Arc<World>, number: u64, fault: &Fault) {
     match fault {
-        Fault::Network { .. } => world.wire.end(number),
+        Fault::Network { .. } => world.network.end(number),
         Fault::Crash { node, .. } => {
             let machine = world.machine(node);
-            world.wire.switch(machine.ip, true);
+            world.network.set_power(machine.ip, true);
             machine.release();
-            tokio::spawn(world.clone().ensure(node.clone()));
+            tokio::spawn(world.clone().ensure_running(node.clone()));
         }
         Fault::Leave { node } => {
             world.machine(node).release();
-            tokio::spawn(world.clone().ensure(node.clone()));
+            tokio::spawn(world.clone().ensure_running(node.clone()));
         }
         Fault::Pause { node } => pause(world, node, false),
         Fault::Slow { node, .. } => slow_down(world, node, Duration::ZERO),

@@ -67,8 +67,8 @@ impl Faults {
     ) -> Vec<Episode> {
         let mut random = stream(seed, "faults");
         let count = (self.episodes_per_minute * end.as_secs_f64() / 60.0).round() as usize;
-        let mut busy = Busy::default();
-        let mut nodes = Nodes { controls, workers, random: &mut random };
+        let mut busy = Reservations::default();
+        let mut nodes = NodePicker { controls, workers, random: &mut random };
         let mut episodes = self.script.clone();
         let first = nodes.random.usize(..self.classes.len().max(1));
         for turn in 0..count.min(if self.classes.is_empty() { 0 } else { count }) {
@@ -79,7 +79,7 @@ impl Faults {
                 let begin = between(nodes.random, 1.0, (end.as_secs_f64() - length).max(1.0));
                 let (begin, length) = (Duration::from_secs_f64(begin), Duration::from_secs_f64(length));
                 let fault = nodes.fault(class);
-                if busy.take(&fault, begin, length) {
+                if busy.try_reserve(&fault, begin, length) {
                     episodes.push(Episode { begin, length, fault });
                     break;
                 }
@@ -97,11 +97,11 @@ fn between(random: &mut fastrand::Rng, least: f64, most: f64) -> f64 {
 /// The time slots already taken, by resource (process, disk, clock, …) and node. Prevents overlapping faults
 /// on the same resource of a node.
 #[derive(Default)]
-struct Busy(BTreeMap<(&'static str, String), Vec<(Duration, Duration)>>);
+struct Reservations(BTreeMap<(&'static str, String), Vec<(Duration, Duration)>>);
 
-impl Busy {
-    fn take(&mut self, fault: &Fault, begin: Duration, length: Duration) -> bool {
-        let (what, node) = match fault {
+impl Reservations {
+    fn try_reserve(&mut self, fault: &Fault, begin: Duration, length: Duration) -> bool {
+        let (resource, node) = match fault {
             Fault::Network { .. } => return true,
             Fault::Crash { node, .. } | Fault::Leave { node } | Fault::Pause { node } => ("process", node),
             Fault::Slow { node, .. } => ("speed", node),
@@ -109,7 +109,7 @@ impl Busy {
             Fault::DiskFull { node } | Fault::DiskFailure { node } => ("disk", node),
             Fault::NameService { node } => ("names", node),
         };
-        let taken = self.0.entry((what, node.clone())).or_default();
+        let taken = self.0.entry((resource, node.clone())).or_default();
         let free = taken.iter().all(|(from, to)| begin + length < *from || *to < begin);
         if free {
             taken.push((begin, begin + length));
@@ -119,13 +119,13 @@ impl Busy {
 }
 
 /// Picks the nodes that a random fault affects.
-struct Nodes<'a> {
+struct NodePicker<'a> {
     controls: &'a [String],
     workers: &'a [String],
     random: &'a mut fastrand::Rng,
 }
 
-impl Nodes<'_> {
+impl NodePicker<'_> {
     /// Picks a random node. Half of the picks are control nodes, because more depends on them.
     fn any(&mut self) -> String {
         let list = if self.workers.is_empty() || self.random.bool() { self.controls } else { self.workers };
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn one_seed_gives_one_schedule_and_all_are_over_in_time() {
+    fn schedule_is_deterministic_and_ends_in_time() {
         let (controls, workers) = (names("control", 3), names("worker", 6));
         let end = Duration::from_secs(480);
         let make = |seed| Faults::all().episodes(seed, end, &controls, &workers);
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn every_class_is_its_own() {
+    fn generated_faults_have_the_requested_class() {
         let (controls, workers) = (names("control", 3), names("worker", 6));
         for class in Class::ALL {
             let faults = Faults::only([class]).episodes_per_minute(3.0);

@@ -46,7 +46,7 @@ pub(crate) struct Condition {
 }
 
 impl Condition {
-    pub(crate) fn is_about(&self, from: IpAddr, to: IpAddr) -> bool {
+    pub(crate) fn applies_to(&self, from: IpAddr, to: IpAddr) -> bool {
         (self.from.contains(&from) && self.to.contains(&to))
             || (self.both_ways && self.from.contains(&to) && self.to.contains(&from))
     }
@@ -54,27 +54,27 @@ impl Condition {
 
 /// The decision on whether and when one datagram is delivered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Fate {
+pub(crate) struct Delivery {
     /// The delay until the datagram arrives, or `None` if it is dropped.
-    pub(crate) arrives: Option<Duration>,
+    pub(crate) delay: Option<Duration>,
     /// The delay until a duplicate of the datagram arrives, if there is one.
-    pub(crate) again: Option<Duration>,
+    pub(crate) duplicate_delay: Option<Duration>,
 }
 
 /// Minimum and maximum latency of a datagram without faults.
-const USUAL_DELAY: (Duration, Duration) = (Duration::from_micros(500), Duration::from_micros(2_000));
+const BASE_LATENCY: (Duration, Duration) = (Duration::from_micros(500), Duration::from_micros(2_000));
 
 /// Decides whether and when one datagram is delivered. Draws random numbers for each condition that applies,
 /// in iteration order.
-pub(crate) fn fate<'a>(
+pub(crate) fn plan_delivery<'a>(
     conditions: impl Iterator<Item = &'a Condition>,
     from: IpAddr,
     to: IpAddr,
     random: &mut fastrand::Rng,
-) -> Fate {
-    let mut delay = between(USUAL_DELAY.0, USUAL_DELAY.1, random);
+) -> Delivery {
+    let mut delay = between(BASE_LATENCY.0, BASE_LATENCY.1, random);
     let (mut lost, mut again) = (false, None);
-    for condition in conditions.filter(|condition| condition.is_about(from, to)) {
+    for condition in conditions.filter(|condition| condition.applies_to(from, to)) {
         match condition.effect {
             Effect::Cut => lost = true,
             Effect::Loss { percent } => lost |= happens(percent, random),
@@ -92,9 +92,9 @@ pub(crate) fn fate<'a>(
         }
     }
     if lost {
-        return Fate { arrives: None, again: None };
+        return Delivery { delay: None, duplicate_delay: None };
     }
-    Fate { arrives: Some(delay), again: again.map(|more| delay + more) }
+    Delivery { delay: Some(delay), duplicate_delay: again.map(|more| delay + more) }
 }
 
 fn happens(percent: u8, random: &mut fastrand::Rng) -> bool {
@@ -119,21 +119,22 @@ mod tests {
     }
 
     #[test]
-    fn a_one_way_cut_lets_the_other_way_through() {
+    fn one_way_cut_does_not_affect_the_opposite_direction() {
         let mut random = fastrand::Rng::with_seed(1);
         let cut = [condition(Effect::Cut, 1, 2, false)];
-        assert_eq!(fate(cut.iter(), ip(1), ip(2), &mut random).arrives, None);
-        assert!(fate(cut.iter(), ip(2), ip(1), &mut random).arrives.is_some());
-        assert!(fate(cut.iter(), ip(1), ip(3), &mut random).arrives.is_some());
+        assert_eq!(plan_delivery(cut.iter(), ip(1), ip(2), &mut random).delay, None);
+        assert!(plan_delivery(cut.iter(), ip(2), ip(1), &mut random).delay.is_some());
+        assert!(plan_delivery(cut.iter(), ip(1), ip(3), &mut random).delay.is_some());
         let cut = [condition(Effect::Cut, 1, 2, true)];
-        assert_eq!(fate(cut.iter(), ip(2), ip(1), &mut random).arrives, None);
+        assert_eq!(plan_delivery(cut.iter(), ip(2), ip(1), &mut random).delay, None);
     }
 
     #[test]
-    fn rates_are_kept_about() {
+    fn loss_rate_is_close_to_the_percentage() {
         let mut random = fastrand::Rng::with_seed(1);
         let lossy = [condition(Effect::Loss { percent: 20 }, 1, 2, false)];
-        let lost = (0..1_000).filter(|_| fate(lossy.iter(), ip(1), ip(2), &mut random).arrives.is_none());
+        let lost =
+            (0..1_000).filter(|_| plan_delivery(lossy.iter(), ip(1), ip(2), &mut random).delay.is_none());
         assert!((150..250).contains(&lost.count()));
     }
 
@@ -143,6 +144,6 @@ mod tests {
         let by = Duration::from_millis(100);
         let slow = condition(Effect::Delay { by, jitter: Duration::ZERO }, 1, 2, true);
         let both = [slow.clone(), slow];
-        assert!(fate(both.iter(), ip(1), ip(2), &mut random).arrives > Some(2 * by));
+        assert!(plan_delivery(both.iter(), ip(1), ip(2), &mut random).delay > Some(2 * by));
     }
 }

@@ -17,14 +17,14 @@ use tokio::time::sleep_until;
 
 pub(crate) use condition::Condition;
 pub use condition::Effect;
-use condition::fate;
+use condition::plan_delivery;
 use socket::{Port, SimSocket};
 
 use crate::trace::Trace;
 use crate::world::clock::Clock;
 
 /// Maximum number of packets in flight. Further packets are dropped, as by a router with a full queue.
-const UNDER_WAY_MAX: usize = 65_536;
+const IN_FLIGHT_MAX: usize = 65_536;
 
 /// The contents of a packet in flight.
 #[derive(Debug, Clone)]
@@ -35,7 +35,7 @@ enum Packet {
 }
 
 #[derive(Debug)]
-struct UnderWay {
+struct InFlight {
     from: SocketAddr,
     to: SocketAddr,
     packet: Packet,
@@ -47,32 +47,32 @@ struct State {
     /// The machines that are powered off. They do not even send ICMP messages.
     off: BTreeSet<IpAddr>,
     conditions: BTreeMap<u64, Condition>,
-    under_way: BTreeMap<(Duration, u64), UnderWay>,
+    in_flight: BTreeMap<(Duration, u64), InFlight>,
     sent: u64,
     bytes: u64,
 }
 
 /// The network of one simulation.
-pub(crate) struct Wire {
+pub(crate) struct SimNetwork {
     state: Mutex<State>,
     clock: Clock,
     trace: Arc<Trace>,
     /// Wakes the delivery task when a new packet is due before all others in flight.
-    sooner: Notify,
+    earlier_packet: Notify,
 }
 
-impl Wire {
+impl SimNetwork {
     pub(crate) fn new(random: fastrand::Rng, clock: Clock, trace: Arc<Trace>) -> Arc<Self> {
         let state = State {
             random,
             ports: BTreeMap::new(),
             off: BTreeSet::new(),
             conditions: BTreeMap::new(),
-            under_way: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
             sent: 0,
             bytes: 0,
         };
-        Arc::new(Self { state: Mutex::new(state), clock, trace, sooner: Notify::new() })
+        Arc::new(Self { state: Mutex::new(state), clock, trace, earlier_packet: Notify::new() })
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -89,7 +89,7 @@ impl Wire {
     }
 
     /// Powers a machine on or off.
-    pub(crate) fn switch(&self, ip: IpAddr, on: bool) {
+    pub(crate) fn set_power(&self, ip: IpAddr, on: bool) {
         let mut state = self.lock();
         if on {
             state.off.remove(&ip);
@@ -119,51 +119,51 @@ impl Wire {
         let now = self.clock.elapsed();
         let mut state = self.lock();
         let state = &mut *state;
-        let fate = fate(state.conditions.values(), from.ip(), to.ip(), &mut state.random);
+        let delivery = plan_delivery(state.conditions.values(), from.ip(), to.ip(), &mut state.random);
         if let Packet::Datagram(contents) = packet {
             let hash = blake3::hash(contents);
-            let arrives = fate.arrives.map_or(0, |delay| delay.as_micros());
+            let delay_us = delivery.delay.map_or(0, |delay| delay.as_micros());
             let length = contents.len();
-            self.trace.add(now, format_args!("{from} {to} {length} {arrives} {}", &hash.to_hex()[..12]));
+            self.trace.add(now, format_args!("{from} {to} {length} {delay_us} {}", &hash.to_hex()[..12]));
             state.bytes += length as u64;
         }
-        let first = state.under_way.first_key_value().map(|(key, _)| *key);
-        for delay in [fate.arrives, fate.again].into_iter().flatten() {
-            if state.under_way.len() < UNDER_WAY_MAX {
+        let first = state.in_flight.first_key_value().map(|(key, _)| *key);
+        for delay in [delivery.delay, delivery.duplicate_delay].into_iter().flatten() {
+            if state.in_flight.len() < IN_FLIGHT_MAX {
                 state.sent += 1;
                 let key = (now + delay, state.sent);
-                state.under_way.insert(key, UnderWay { from, to, packet: packet.clone() });
+                state.in_flight.insert(key, InFlight { from, to, packet: packet.clone() });
             }
         }
-        if state.under_way.first_key_value().map(|(key, _)| *key) != first {
-            self.sooner.notify_one();
+        if state.in_flight.first_key_value().map(|(key, _)| *key) != first {
+            self.earlier_packet.notify_one();
         }
     }
 
     /// Delivers each packet when it is due, for as long as the simulation runs.
     pub(crate) async fn deliver(self: Arc<Self>) {
         loop {
-            let next = self.lock().under_way.first_key_value().map(|(key, _)| *key);
+            let next = self.lock().in_flight.first_key_value().map(|(key, _)| *key);
             let Some((at, _)) = next else {
-                self.sooner.notified().await;
+                self.earlier_packet.notified().await;
                 continue;
             };
             if self.clock.elapsed() < at {
                 tokio::select! {
                     biased;
-                    () = self.sooner.notified() => {}
+                    () = self.earlier_packet.notified() => {}
                     () = sleep_until(self.clock.at(at)) => {}
                 }
                 continue;
             }
-            let arrived = self.lock().under_way.pop_first();
+            let arrived = self.lock().in_flight.pop_first();
             if let Some((_, arrived)) = arrived {
                 self.arrive(arrived);
             }
         }
     }
 
-    fn arrive(&self, UnderWay { from, to, packet }: UnderWay) {
+    fn arrive(&self, InFlight { from, to, packet }: InFlight) {
         let (port, off) = {
             let state = self.lock();
             (state.ports.get(&to).cloned(), state.off.contains(&to.ip()))
@@ -181,7 +181,7 @@ impl Wire {
 
 /// One machine's interface to the simulated network.
 pub(crate) struct Interface {
-    pub(crate) wire: Arc<Wire>,
+    pub(crate) network: Arc<SimNetwork>,
     pub(crate) ip: IpAddr,
 }
 
@@ -190,7 +190,7 @@ impl Network for Interface {
         if listen.ip() != self.ip && !listen.ip().is_unspecified() {
             return Err(io::ErrorKind::AddrNotAvailable.into());
         }
-        let mut state = self.wire.lock();
+        let mut state = self.network.lock();
         let taken = |port: &u16| state.ports.contains_key(&SocketAddr::new(self.ip, *port));
         let port = match listen.port() {
             // Port 0 selects the first free port in the ephemeral range (RFC 6335).
@@ -201,6 +201,6 @@ impl Network for Interface {
         let local = SocketAddr::new(self.ip, port);
         let port = Arc::new(Port::default());
         state.ports.insert(local, port.clone());
-        Ok(Arc::new(SimSocket { wire: self.wire.clone(), local, port }))
+        Ok(Arc::new(SimSocket { network: self.network.clone(), local, port }))
     }
 }

@@ -10,17 +10,17 @@ use std::task::{Context, Poll, Waker};
 use bytes::Bytes;
 use phalanx_transport::{Received, Transmit, UdpSocket, Unreachable, Writable};
 
-use super::{Packet, Wire};
+use super::{Packet, SimNetwork};
 
 /// Maximum number of unread datagrams per socket. Further ones are dropped. Close to Linux's default buffer
 /// for packets of this size.
-const WAITING_MAX: usize = 256;
+const QUEUED_MAX: usize = 256;
 
 /// Maximum number of unread ICMP port-unreachable messages per socket.
 const HINTS_MAX: usize = 64;
 
 #[derive(Default)]
-struct Waiting {
+struct Queues {
     datagrams: VecDeque<(SocketAddr, Bytes)>,
     hints: VecDeque<SocketAddr>,
     reader: Option<Waker>,
@@ -30,16 +30,16 @@ struct Waiting {
 
 /// The receive queues of one socket.
 #[derive(Default)]
-pub(super) struct Port(Mutex<Waiting>);
+pub(super) struct Port(Mutex<Queues>);
 
 impl Port {
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
+    fn lock(&self) -> MutexGuard<'_, Queues> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn receive(&self, from: SocketAddr, contents: Bytes) {
         let mut waiting = self.lock();
-        if waiting.datagrams.len() < WAITING_MAX {
+        if waiting.datagrams.len() < QUEUED_MAX {
             waiting.datagrams.push_back((from, contents));
         }
         wake(waiting.reader.take());
@@ -67,7 +67,7 @@ fn wake(waker: Option<Waker>) {
 
 /// A bound socket.
 pub(super) struct SimSocket {
-    pub(super) wire: Arc<Wire>,
+    pub(super) network: Arc<SimNetwork>,
     pub(super) local: SocketAddr,
     pub(super) port: Arc<Port>,
 }
@@ -86,7 +86,7 @@ impl UdpSocket for SimSocket {
         let size = transmit.segment_bytes.unwrap_or(transmit.contents.len()).max(1);
         for datagram in transmit.contents.chunks(size) {
             let packet = Packet::Datagram(Bytes::copy_from_slice(datagram));
-            self.wire.send(self.local, transmit.destination, &packet);
+            self.network.send(self.local, transmit.destination, &packet);
         }
         Ok(())
     }
@@ -138,7 +138,7 @@ impl UdpSocket for SimSocket {
 
 impl Drop for SimSocket {
     fn drop(&mut self) {
-        let mut state = self.wire.lock();
+        let mut state = self.network.lock();
         // If the socket's process has died, a later process may have bound the same address. Do not remove
         // that process's socket.
         if state.ports.get(&self.local).is_some_and(|port| Arc::ptr_eq(port, &self.port)) {

@@ -24,9 +24,9 @@ const CUT_OFF_FOR: Duration = Duration::from_secs(15);
 /// How long a worker is down while its disk is changed.
 const DOWN_FOR: Duration = Duration::from_secs(1);
 
-const ANSWER_TIME: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const REPAIRED_WITHIN: Duration = Duration::from_secs(90);
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Damage {
@@ -55,7 +55,7 @@ pub(crate) async fn damage_disks(cluster: Cluster) {
         (SetName::new(SET).expect("the set name is valid"), stream(cluster.world.seed, "disk damage"));
     cluster.formed().await;
     while cluster.any_control().data_sets().create(&set, DataPolicy::default()).await.is_err() {
-        sleep(LOOK_INTERVAL).await;
+        sleep(POLL_INTERVAL).await;
     }
     let mut prober = Prober { cluster: cluster.clone(), set, random, acknowledged: Vec::new() };
     let mut kinds =
@@ -64,7 +64,7 @@ pub(crate) async fn damage_disks(cluster: Cluster) {
     prober.write().await;
     let mut is_repaired = prober.await_repair(None).await;
     for damage in kinds.into_iter().cycle() {
-        let Some(_work) = cluster.hands.work().await.filter(|_| is_repaired) else { return };
+        let Some(_work) = cluster.operators.begin_operation().await.filter(|_| is_repaired) else { return };
         match damage {
             Damage::Objects => prober.damage_objects().await,
             _ => prober.damage_disk(damage).await,
@@ -91,16 +91,21 @@ impl Prober {
     async fn write(&mut self) {
         for _ in 0..WRITES_PER_ROUND {
             let name = ObjectName::new(&self.cluster.number().to_string()).expect("a number is a valid name");
-            if let Ok(Ok(_)) = timeout(ANSWER_TIME, self.data().put(name.as_str(), content(&name))).await {
+            if let Ok(Ok(_)) = timeout(REQUEST_TIMEOUT, self.data().put(name.as_str(), content(&name))).await
+            {
                 self.acknowledged.push(name);
             }
         }
     }
 
     /// Returns the workers that should hold a replica of the shard.
-    fn holders(&self, of: &PartOf) -> Vec<String> {
+    fn holders(&self, shard: &PartOf) -> Vec<String> {
         let known = self.cluster.any_control().data_sets().known(&self.set);
-        known.iter().flat_map(|known| known.orders(of.part).places.present).map(|it| it.to_string()).collect()
+        known
+            .iter()
+            .flat_map(|known| known.orders(shard.part).places.present)
+            .map(|it| it.to_string())
+            .collect()
     }
 
     async fn damage_objects(&mut self) {
@@ -110,11 +115,11 @@ impl Prober {
         }
         let servers = self.cluster.world.data_servers();
         for name in self.newest() {
-            let of = PartOf::holding(&self.set, &name);
-            let mut holders = self.holders(&of);
+            let shard = PartOf::holding(&self.set, &name);
+            let mut holders = self.holders(&shard);
             self.random.shuffle(&mut holders);
             for worker in holders.iter().skip(1) {
-                let injected = servers[worker].depot().inject_damage(&of, &name, self.random.bool());
+                let injected = servers[worker].depot().inject_damage(&shard, &name, self.random.bool());
                 assert!(matches!(injected, Ok(true)), "{worker} has no {name} to damage: {injected:?}");
             }
         }
@@ -138,7 +143,7 @@ impl Prober {
         };
         let snapshot = disks.snapshot(victim);
         tokio::join!(biased; cluster.during(cut_off(lagging), CUT_OFF_FOR), async {
-            sleep(LOOK_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
             self.write().await;
         });
         // A replica store can detect that it was emptied, so the only other replica may be unreachable too.
@@ -172,7 +177,7 @@ impl Prober {
     async fn check_reads(&mut self) {
         let data = self.data();
         for name in self.newest() {
-            match timeout(ANSWER_TIME, data.get(name.as_str())).await {
+            match timeout(REQUEST_TIMEOUT, data.get(name.as_str())).await {
                 Ok(Ok(read)) if read != content(&name) => {
                     self.cluster.history().violated(
                         name::DATA_INTACT,
@@ -201,7 +206,7 @@ impl Prober {
 
     /// Checks that a listing contains every acknowledged object. Returns whether the listing succeeded.
     async fn check_list(&mut self) -> bool {
-        let Ok(Some(listed)) = timeout(ANSWER_TIME, Self::list(self.data())).await else { return false };
+        let Ok(Some(listed)) = timeout(REQUEST_TIMEOUT, Self::list(self.data())).await else { return false };
         if let Some(lacking) = self.acknowledged.iter().find(|name| !listed.contains(*name)) {
             self.cluster.history().violated(
                 name::LIST_COMPLETE,
@@ -223,7 +228,7 @@ impl Prober {
                 self.cluster.history().violated(name::DAMAGE_REPAIRED, format!("after {damage:?}: {defect}"));
                 return false;
             }
-            sleep(LOOK_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -244,9 +249,9 @@ impl Prober {
         // Reading every replica stands in for the background scrub, which needs a thread.
         let servers = self.cluster.world.data_servers();
         for name in &self.acknowledged {
-            let of = PartOf::holding(&self.set, name);
-            for worker in self.holders(&of) {
-                let found = servers[&worker].depot().get(&of, name);
+            let shard = PartOf::holding(&self.set, name);
+            for worker in self.holders(&shard) {
+                let found = servers[&worker].depot().get(&shard, name);
                 if !matches!(&found, Ok(Some(found)) if found.content.as_deref() == Some(&content(name))) {
                     defect = Some(format!("{worker} stores {found:?} for {name}"));
                 }

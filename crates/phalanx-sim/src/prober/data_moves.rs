@@ -8,7 +8,7 @@ use phalanx_base::Role;
 use tokio::time::{sleep, timeout};
 
 use super::data::SET;
-use super::keeping::{ANSWER_TIME, LOOK_INTERVAL};
+use super::supervised_jobs::{POLL_INTERVAL, REQUEST_TIMEOUT};
 use crate::cluster::Cluster;
 use crate::world::random::stream;
 
@@ -23,14 +23,14 @@ pub(crate) async fn move_data(cluster: Cluster) {
     let mut workers: Vec<NodeId> = workers.filter_map(|(name, _)| name.parse().ok()).collect();
     loop {
         sleep(Duration::from_millis(random.u64(1_000..15_000))).await;
-        let Some(_work) = cluster.hands.work().await else { return };
+        let Some(_work) = cluster.operators.begin_operation().await else { return };
         random.shuffle(&mut workers);
         for worker in workers.iter().take(random.usize(1..=AVOIDED_MAX)) {
             avoid(&cluster, worker, true).await;
         }
         let until = cluster.elapsed() + Duration::from_millis(random.u64(500..20_000));
-        while cluster.elapsed() < until && !cluster.hands.are_resting() {
-            sleep(LOOK_INTERVAL).await;
+        while cluster.elapsed() < until && !cluster.operators.is_stopping() {
+            sleep(POLL_INTERVAL).await;
         }
         // Retry, because the change has no effect on a control node that has not learned of the exclusion
         // yet.
@@ -38,7 +38,7 @@ pub(crate) async fn move_data(cluster: Cluster) {
             for worker in &workers {
                 avoid(&cluster, worker, false).await;
             }
-            sleep(LOOK_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -50,7 +50,7 @@ fn set() -> SetName {
 async fn avoid(cluster: &Cluster, worker: &NodeId, avoid: bool) {
     let Some(control) = cluster.running_controls().into_iter().next() else { return };
     // The change may fail during faults.
-    let _ = timeout(ANSWER_TIME, control.data_sets().avoid(&set(), worker, avoid)).await;
+    let _ = timeout(REQUEST_TIMEOUT, control.data_sets().avoid(&set(), worker, avoid)).await;
 }
 
 fn are_all_allowed(cluster: &Cluster) -> bool {

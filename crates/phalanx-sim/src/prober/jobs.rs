@@ -64,31 +64,31 @@ impl ProbeJobs {
         Self { seams: seams.clone() }
     }
 
-    fn ran(&self, number: u64) {
+    fn record_run(&self, number: u64) {
         let worker = self.seams.name.parse().expect("a machine name should be a valid node ID");
         self.seams.history.record(&Entry::Ran { number, worker });
     }
 }
 
 impl JobHandler<Probe> for ProbeJobs {
-    async fn request(&self, _: RequestContext, ask: Ask) -> Result<u64, String> {
-        self.ran(ask.number);
-        sleep(Duration::from_millis(ask.after_ms)).await;
-        Ok(ask.number)
+    async fn request(&self, _: RequestContext, request: Ask) -> Result<u64, String> {
+        self.record_run(request.number);
+        sleep(Duration::from_millis(request.after_ms)).await;
+        Ok(request.number)
     }
 
-    async fn task(&self, cx: TaskContext<Probe>, tell: Tell) -> Result<u64, String> {
-        self.ran(tell.number);
-        let pause = Duration::from_millis(tell.pause_ms);
-        let (mut told, mut next) = (0, Instant::now() + pause);
-        while told < tell.events {
+    async fn task(&self, cx: TaskContext<Probe>, input: Tell) -> Result<u64, String> {
+        self.record_run(input.number);
+        let interval = Duration::from_millis(input.pause_ms);
+        let (mut emitted, mut next) = (0, Instant::now() + interval);
+        while emitted < input.events {
             tokio::select! {
                 biased;
                 signal = cx.recv() => match signal {
-                    Some(Signal::Command(order, reply)) => {
-                        self.ran(order.number);
-                        let Order { number, place } = order;
-                        self.seams.history.record(&Entry::Commanded { task: tell.number, command: place });
+                    Some(Signal::Command(command, reply)) => {
+                        self.record_run(command.number);
+                        let Order { number, place } = command;
+                        self.seams.history.record(&Entry::Commanded { task: input.number, command: place });
                         reply.send(Ok(number)).await;
                     }
                     Some(Signal::Stop { .. }) | None => return Err("stopped".to_owned()),
@@ -96,15 +96,15 @@ impl JobHandler<Probe> for ProbeJobs {
                 },
                 Some(transfer) = cx.transfer() => self.receive(transfer).await,
                 () = sleep_until(next) => {
-                    told += 1;
-                    cx.emit(told).await.map_err(|error| error.to_string())?;
+                    emitted += 1;
+                    cx.emit(emitted).await.map_err(|error| error.to_string())?;
                     let (worker, task) = (cx.worker().clone(), cx.id().clone());
-                    self.seams.history.record(&Entry::Emitted { worker, task, sequence: told });
-                    next += pause;
+                    self.seams.history.record(&Entry::Emitted { worker, task, sequence: emitted });
+                    next += interval;
                 }
             }
         }
-        Ok(told)
+        Ok(emitted)
     }
 }
 
@@ -125,8 +125,8 @@ impl ProbeJobs {
             .get(8..)
             .and_then(|rest| rest.first_chunk())
             .map_or(0, |length| u64::from_le_bytes(*length));
-        let whole = bytes == contents(number, length);
-        self.seams.history.record(&Entry::Received { number, whole });
+        let is_intact = bytes == contents(number, length);
+        self.seams.history.record(&Entry::Received { number, whole: is_intact });
     }
 }
 
@@ -145,7 +145,7 @@ pub(super) fn contents(number: u64, length: u64) -> Vec<u8> {
 
 /// The kind of item that the event handler received for a task.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Heard {
+enum ItemKind {
     Event,
     Gap,
     End,
@@ -164,13 +164,19 @@ impl ProbeEvents {
         Self { seams: seams.clone() }
     }
 
-    fn handled(&self, cx: &EventContext, state: &mut u64, sequences: RangeInclusive<u64>, heard: Heard) {
+    fn record_handled(
+        &self,
+        cx: &EventContext,
+        state: &mut u64,
+        sequences: RangeInclusive<u64>,
+        kind: ItemKind,
+    ) {
         let Some(at) = self.seams.boot.get().cloned() else { return };
         let worker = Boot { node: cx.worker.clone(), generation: cx.generation };
         let (first, last) = sequences.into_inner();
         let task = cx.task.clone();
         let after = std::mem::replace(state, last);
-        let (sequences, ends, gap) = ((first, last), heard == Heard::End, heard == Heard::Gap);
+        let (sequences, ends, gap) = ((first, last), kind == ItemKind::End, kind == ItemKind::Gap);
         self.seams.history.record(&Entry::Handled { at, worker, task, sequences, after, ends, gap });
     }
 }
@@ -178,21 +184,21 @@ impl ProbeEvents {
 impl EventHandler<Probe> for ProbeEvents {
     type State = u64;
 
-    async fn event(&self, cx: &EventContext, state: &mut u64, told: u64) {
+    async fn event(&self, cx: &EventContext, state: &mut u64, event: u64) {
         // Delay some events, so that a handover or a crash occurs while one is being handled.
-        sleep(Duration::from_millis(told % 5 * 15)).await;
-        if told != cx.sequence {
-            let what = format!("event {told} of {} arrived with sequence number {}", cx.task, cx.sequence);
+        sleep(Duration::from_millis(event % 5 * 15)).await;
+        if event != cx.sequence {
+            let what = format!("event {event} of {} arrived with sequence number {}", cx.task, cx.sequence);
             self.seams.history.violated(crate::properties::name::EVENTS_IN_ORDER, what);
         }
-        self.handled(cx, state, cx.sequence..=cx.sequence, Heard::Event);
+        self.record_handled(cx, state, cx.sequence..=cx.sequence, ItemKind::Event);
     }
 
     async fn gap(&self, cx: &EventContext, state: &mut u64, missing: RangeInclusive<u64>) {
-        self.handled(cx, state, missing, Heard::Gap);
+        self.record_handled(cx, state, missing, ItemKind::Gap);
     }
 
     async fn ended(&self, cx: &EventContext, state: &mut u64, _: Result<u64, TaskError<String>>) {
-        self.handled(cx, state, cx.sequence..=cx.sequence, Heard::End);
+        self.record_handled(cx, state, cx.sequence..=cx.sequence, ItemKind::End);
     }
 }

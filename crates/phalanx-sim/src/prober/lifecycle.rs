@@ -10,8 +10,8 @@ use phalanx_base::Role;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
-use super::keeping::{ANSWER_TIME, JOBS, LOOK_INTERVAL, apply};
 use super::steady::Running;
+use super::supervised_jobs::{JOB_PREFIX, POLL_INTERVAL, REQUEST_TIMEOUT, apply};
 use crate::cluster::Cluster;
 use crate::faults::Fault;
 use crate::job_entry::JobEntry;
@@ -90,7 +90,7 @@ fn names(cluster: &Cluster, role: Role) -> Vec<String> {
 }
 
 fn spec(name: &str, script: Script, count: usize) -> JobSpec {
-    let name = format!("{JOBS}{name}").parse().expect("a valid job name");
+    let name = format!("{JOB_PREFIX}{name}").parse().expect("a valid job name");
     let count = Count::Exactly(u32::try_from(count).expect("a small count"));
     let mut spec = Jobs::spec::<Scripted>(name, &script, count).expect("a script fits a job");
     (spec.restart.pause_max, spec.update.healthy_after) = (Duration::from_secs(5), Duration::from_secs(2));
@@ -120,19 +120,19 @@ async fn await_state(cluster: &Cluster, spec: &JobSpec, wanted: &[JobState]) {
     let waiting = async {
         loop {
             for control in cluster.running_controls() {
-                let look = async {
+                let query = async {
                     let job =
                         control.jobs().job(&spec.name).await.filter(|job| job.spec.body == spec.body)?;
                     let is_current =
                         job.instances.iter().all(|one| one.task_version == job.spec.task_version);
                     Some((control.jobs().state(&job).await, is_current))
                 };
-                last = timeout(ANSWER_TIME, look).await.ok().flatten();
+                last = timeout(REQUEST_TIMEOUT, query).await.ok().flatten();
                 if last.is_some_and(|(state, is_current)| is_current && wanted.contains(&state)) {
                     return;
                 }
             }
-            sleep(LOOK_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
     };
     if timeout(PROGRESS_WITHIN, waiting).await.is_err() {
@@ -146,7 +146,9 @@ pub(crate) async fn run_finite_jobs(cluster: Cluster) {
     let (mut random, workers) = (stream(cluster.world.seed, "finite jobs"), names(&cluster, Role::Worker));
     for round in 0_usize.. {
         sleep(Duration::from_millis(random.u64(10_000..15_000))).await;
-        let (Some(_work), Some(worker)) = (cluster.hands.work().await, random.choice(&workers)) else {
+        let (Some(_work), Some(worker)) =
+            (cluster.operators.begin_operation().await, random.choice(&workers))
+        else {
             return;
         };
         let mut job = spec(&format!("finite-{round}"), Script::Finish, workers.len());
@@ -167,7 +169,7 @@ pub(crate) async fn run_finite_jobs(cluster: Cluster) {
 pub(crate) async fn run_updates(cluster: Cluster) {
     for version in (1_u64..).step_by(2) {
         sleep(Duration::from_secs(10)).await;
-        let Some(_work) = cluster.hands.work().await else { return };
+        let Some(_work) = cluster.operators.begin_operation().await else { return };
         let good = update(&cluster, version, true).await;
         await_state(&cluster, &good, &[JobState::Placed]).await;
         update(&cluster, version + 1, false).await;

@@ -11,34 +11,34 @@ use tokio::time::sleep;
 use crate::cluster::Cluster;
 use crate::world::Process;
 
-mod asking;
+mod callers;
+mod changes;
 mod data;
 mod data_damage;
 mod data_moves;
 mod drains;
 mod jobs;
-mod keeping;
 mod lifecycle;
-mod notes;
 mod steady;
 mod subscribers;
+mod supervised_jobs;
 mod topics;
 
-pub(crate) use asking::keep_asking;
-pub(crate) use data::{Writes, check_data, use_data};
+pub(crate) use callers::run_callers;
+pub(crate) use changes::{Change, Changes, check_changes, check_recovered_state, is_ready};
+pub(crate) use data::{Writes, check_data, run_writers};
 pub(crate) use data_damage::damage_disks;
 pub(crate) use data_moves::move_data;
 pub(crate) use drains::drain_workers;
 pub use jobs::{Probe, ProbeEvents, ProbeJobs};
-pub(crate) use keeping::{keep_jobs, look_on};
 pub(crate) use lifecycle::{Scripted, ScriptedJobs, run_finite_jobs, run_updates};
-pub(crate) use notes::{Note, Notes, check_changes, check_memory, is_ready};
 pub(crate) use steady::{Steady, SteadyJobs};
 pub(crate) use subscribers::{Subscribers, check_topics};
-pub(crate) use topics::use_topics;
+pub(crate) use supervised_jobs::{run_jobs, watch_controls};
+pub(crate) use topics::run_topic_clients;
 
 /// Interval between checks for newly started control nodes.
-const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Calls `begin` once for each boot of each control node, for as long as the simulation runs.
 async fn on_each_control(cluster: &Cluster, begin: impl Fn(Process, Control)) {
@@ -49,6 +49,6 @@ async fn on_each_control(cluster: &Cluster, begin: impl Fn(Process, Control)) {
                 begin(process, control);
             }
         }
-        sleep(LOOK_INTERVAL).await;
+        sleep(POLL_INTERVAL).await;
     }
 }

@@ -10,8 +10,8 @@ use phalanx::{Control, TopicFilter, TopicName, TopicSubscriber};
 use phalanx_base::Boot;
 use tokio::time::{sleep, timeout};
 
-use super::keeping::{ANSWER_TIME, LOOK_INTERVAL};
-use super::topics::{Program, TOPICS};
+use super::supervised_jobs::{POLL_INTERVAL, REQUEST_TIMEOUT};
+use super::topics::{TOPICS, TopicClient};
 use crate::cluster::Cluster;
 use crate::history::History;
 use crate::properties::name;
@@ -96,8 +96,8 @@ impl Subscribers {
     async fn disagreement(&self, controls: &[Control]) -> Option<String> {
         let (filters, mut first) = (self.filters(), None);
         for control in controls {
-            let looking = async { (control.topics().status().await, retained(control).await) };
-            let Ok((status, retained)) = timeout(ANSWER_TIME, looking).await else {
+            let query = async { (control.topics().status().await, retained(control).await) };
+            let Ok((status, retained)) = timeout(REQUEST_TIMEOUT, query).await else {
                 return Some(format!("{} did not report its topic status in time", control.id()));
             };
             let own = filters.get(control.boot()).cloned().unwrap_or_default();
@@ -158,16 +158,16 @@ pub(crate) async fn check_topics(cluster: &Cluster, subscribers: &Arc<Subscriber
         if cluster.elapsed() >= limit {
             return history.violated(name::TOPICS_AGREE, disagreement);
         }
-        sleep(LOOK_INTERVAL).await;
+        sleep(POLL_INTERVAL).await;
     };
     subscribers.read(history);
     let boots = controls.iter().map(|control| control.boot().clone()).collect();
     history.record_topic(&TopicEntry::Agreed { controls: boots });
     for control in controls {
         let (publisher, node) = (cluster.number(), control.id().clone());
-        let program = Program::new(cluster, subscribers, control);
+        let client = TopicClient::new(cluster, subscribers, control);
         for topic in TOPICS {
-            if let Err(error) = program.say(publisher, topic).await {
+            if let Err(error) = client.publish_one(publisher, topic).await {
                 let what = format!("{node} cannot publish on {topic}: {error}");
                 history.violated(name::TOPICS_AGREE, what);
             }

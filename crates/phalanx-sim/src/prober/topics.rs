@@ -20,14 +20,14 @@ use crate::world::random::stream;
 
 /// The topic family of the workload. A payload holds the publisher's number and the message's number. An
 /// empty payload clears the retained message.
-const TALK: Topic<Bytes> = Topic::bytes("phalanx-sim/#");
+const MESSAGES: Topic<Bytes> = Topic::bytes("phalanx-sim/#");
 
 /// The topics for messages that are not retained.
 pub(super) const TOPICS: [&str; 4] =
     ["phalanx-sim/1/heat", "phalanx-sim/1/cold", "phalanx-sim/2/heat", "phalanx-sim/2/cold"];
 
 /// The topics for retained messages.
-const LAST_WORDS: [&str; 2] = ["phalanx-sim/last/heat", "phalanx-sim/last/cold"];
+const RETAINED_TOPICS: [&str; 2] = ["phalanx-sim/last/heat", "phalanx-sim/last/cold"];
 
 /// The filters that the clients subscribe to.
 const FILTERS: [&str; 8] = [
@@ -55,21 +55,21 @@ const BURST_MAX: usize = 5;
 const KNOWN_WITHIN: Duration = Duration::from_secs(2);
 
 /// Runs publishers and subscribers on every control node until the faults end.
-pub(crate) async fn use_topics(cluster: Cluster, subscribers: Arc<Subscribers>) {
+pub(crate) async fn run_topic_clients(cluster: Cluster, subscribers: Arc<Subscribers>) {
     on_each_control(&cluster, |process, control| {
-        let program = Program::new(&cluster, &subscribers, control);
+        let client = TopicClient::new(&cluster, &subscribers, control);
         let random = |purpose: &str, number: usize| {
             stream(cluster.world.seed, &format!("{purpose} {number} {}", process.boot))
         };
         // Spawn outside the node's process, so that it sees every change even while the process is paused.
-        tokio::spawn(program.clone().look_who_is_gone());
+        tokio::spawn(client.clone().record_evictions());
         for number in 0..PUBLISHERS {
-            World::run_in(&process, Box::pin(program.clone().publish(random("publisher", number))));
+            World::run_in(&process, Box::pin(client.clone().publish(random("publisher", number))));
         }
         // Some boots get no subscribers, even if the node's previous boot had some.
         if random("subscribers", 0).u8(..3) > 0 {
             for number in 0..SUBSCRIBERS {
-                let subscribing = program.clone().subscribe(random("subscriber", number), number == 0);
+                let subscribing = client.clone().subscribe(random("subscriber", number), number == 0);
                 World::run_in(&process, Box::pin(subscribing));
             }
         }
@@ -79,13 +79,13 @@ pub(crate) async fn use_topics(cluster: Cluster, subscribers: Arc<Subscribers>) 
 
 /// A client that publishes and subscribes on one control node.
 #[derive(Clone)]
-pub(super) struct Program {
+pub(super) struct TopicClient {
     cluster: Cluster,
     subscribers: Arc<Subscribers>,
     control: Control,
 }
 
-impl Program {
+impl TopicClient {
     pub(super) fn new(cluster: &Cluster, subscribers: &Arc<Subscribers>, control: Control) -> Self {
         Self { cluster: cluster.clone(), subscribers: subscribers.clone(), control }
     }
@@ -95,38 +95,38 @@ impl Program {
         let publisher = self.cluster.number();
         loop {
             sleep(Duration::from_millis(random.u64(50..1_500))).await;
-            let Some(_work) = self.cluster.hands.work().await else { return };
+            let Some(_work) = self.cluster.operators.begin_operation().await else { return };
             let topics: Vec<&str> =
                 (0..random.usize(1..=BURST_MAX)).map(|_| TOPICS[random.usize(..TOPICS.len())]).collect();
             // Publishing may fail during faults. The history records each failure.
-            join_all(topics.into_iter().map(|topic| self.say(publisher, topic))).await;
+            join_all(topics.into_iter().map(|topic| self.publish_one(publisher, topic))).await;
             if random.u8(..4) == 0 {
-                let topic = LAST_WORDS[random.usize(..LAST_WORDS.len())];
+                let topic = RETAINED_TOPICS[random.usize(..RETAINED_TOPICS.len())];
                 if random.u8(..5) == 0 {
-                    let _ = self.control.topics().publish(topic, &TALK, &Bytes::new()).retain().await;
+                    let _ = self.control.topics().publish(topic, &MESSAGES, &Bytes::new()).retain().await;
                 } else {
-                    let _ = self.say(publisher, topic).await;
+                    let _ = self.publish_one(publisher, topic).await;
                 }
             }
         }
     }
 
     /// Publishes one message and records its outcome in the history.
-    pub(super) async fn say(&self, publisher: u64, topic: &str) -> Result<(), TopicPublishError> {
+    pub(super) async fn publish_one(&self, publisher: u64, topic: &str) -> Result<(), TopicPublishError> {
         let (history, number) = (self.cluster.history(), self.cluster.number());
-        let sight = Sight::begin(&self.control);
+        let liveness = LivenessWatch::begin(&self.control);
         let at = self.control.boot().clone();
         let name = topic.parse().expect("the topic name should be valid");
         history.record_topic(&TopicEntry::Published { publisher, number, at, topic: name });
         let text = Bytes::from(format!("{publisher} {number}"));
-        let message = self.control.topics().publish(topic, &TALK, &text);
-        let said = if LAST_WORDS.contains(&topic) { message.retain().await } else { message.await };
+        let message = self.control.topics().publish(topic, &MESSAGES, &text);
+        let result = if RETAINED_TOPICS.contains(&topic) { message.retain().await } else { message.await };
         self.subscribers.read(history);
-        history.record_topic(&match &said {
-            Ok(()) => TopicEntry::Confirmed { number, alive: sight.alive_all_the_while() },
+        history.record_topic(&match &result {
+            Ok(()) => TopicEntry::Confirmed { number, alive: liveness.alive_throughout() },
             Err(error) => TopicEntry::Unconfirmed { number, why: error.to_string() },
         });
-        said
+        result
     }
 
     /// Repeatedly subscribes to a random filter for a random time. If `stays` is set, keeps the first
@@ -134,9 +134,9 @@ impl Program {
     async fn subscribe(self, mut random: fastrand::Rng, stays: bool) {
         loop {
             sleep(Duration::from_millis(random.u64(..4_000))).await;
-            let Some(work) = self.cluster.hands.work().await else { return };
-            let (begin, sight) = (self.cluster.elapsed(), Sight::begin(&self.control));
-            let topic = TALK.at(FILTERS[random.usize(..FILTERS.len())]);
+            let Some(work) = self.cluster.operators.begin_operation().await else { return };
+            let (begin, liveness) = (self.cluster.elapsed(), LivenessWatch::begin(&self.control));
+            let topic = MESSAGES.at(FILTERS[random.usize(..FILTERS.len())]);
             // Subscribing fails only if the node is stopping.
             let Ok(messages) = self.control.topics().subscribe(&topic).await else { return };
             let is_known = self.cluster.elapsed() < begin + KNOWN_WITHIN;
@@ -144,7 +144,7 @@ impl Program {
                 subscriber: self.cluster.number(),
                 at: self.control.boot().clone(),
                 filter: topic.filter().parse().expect("the filter of an active subscription should be valid"),
-                known_by: if is_known { sight.alive_all_the_while() } else { Vec::new() },
+                known_by: if is_known { liveness.alive_throughout() } else { Vec::new() },
             };
             let subscriber = self.subscribers.add(self.cluster.history(), &subscribed, messages);
             drop(work);
@@ -153,16 +153,16 @@ impl Program {
             }
             sleep(Duration::from_millis(random.u64(500..30_000))).await;
             // Keep the subscription once the faults have ended.
-            let Some(_work) = self.cluster.hands.work().await else { return };
+            let Some(_work) = self.cluster.operators.begin_operation().await else { return };
             self.subscribers.remove(self.cluster.history(), subscriber);
         }
     }
 
     /// Records each control node that this one declares dead, which discards the messages queued for it.
-    async fn look_who_is_gone(self) {
+    async fn record_evictions(self) {
         let (mut view, mut gone) = (self.control.cluster(), BTreeSet::new());
         loop {
-            let gone_now = gone_ones(&view.borrow_and_update());
+            let gone_now = evicted_nodes(&view.borrow_and_update());
             for node in gone_now.difference(&gone).cloned() {
                 let by = self.control.boot().clone();
                 self.cluster.history().record_topic(&TopicEntry::GaveUp { by, node });
@@ -175,22 +175,23 @@ impl Program {
     }
 }
 
-fn gone_ones(view: &ClusterView) -> BTreeSet<Boot> {
-    let away = view.members.iter().filter(|member| !member.liveness.is_alive()).map(|member| &member.boot);
+fn evicted_nodes(view: &ClusterView) -> BTreeSet<Boot> {
+    let not_alive =
+        view.members.iter().filter(|member| !member.liveness.is_alive()).map(|member| &member.boot);
     let is_gone = |boot: &&Boot| {
         let mut entries = view.roster.entries().iter();
         entries.any(|entry| entry.node == boot.node && entry.state == RosterState::Gone)
     };
-    away.filter(is_gone).cloned().collect()
+    not_alive.filter(is_gone).cloned().collect()
 }
 
 /// Tracks which control nodes one control node considers alive over a period.
-struct Sight {
+struct LivenessWatch {
     view: watch::Receiver<Arc<ClusterView>>,
     alive: Vec<Boot>,
 }
 
-impl Sight {
+impl LivenessWatch {
     fn begin(control: &Control) -> Self {
         let mut view = control.cluster();
         let members = view.borrow_and_update().members.clone().into_iter();
@@ -200,7 +201,7 @@ impl Sight {
 
     /// Returns the control nodes that were alive for the whole period. Returns none if the view changed at
     /// all, because any node may have been unreachable in between.
-    fn alive_all_the_while(self) -> Vec<Boot> {
+    fn alive_throughout(self) -> Vec<Boot> {
         if self.view.has_changed().is_ok_and(|has_changed| !has_changed) { self.alive } else { Vec::new() }
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use phalanx_base::{Boot, NodeId};
 use phalanx_jobs::wire::TaskId;
 
-use super::{Broken, Counts, name};
+use super::{Counts, Violated, name};
 use crate::history::Entry;
 
 /// Time within which an event must arrive once the faults have ended.
@@ -26,8 +26,8 @@ struct Log {
 /// The ownership epochs of a worker. A new epoch starts when the worker changes its owner without a handover.
 /// An event handled in one epoch may be handled again in another.
 #[derive(Debug, Default)]
-struct Eras {
-    present: u64,
+struct Epochs {
+    current: u64,
     /// The epoch in which each control node last became the worker's owner.
     granted_in: BTreeMap<Boot, u64>,
 }
@@ -35,26 +35,26 @@ struct Eras {
 #[derive(Debug, Default)]
 pub(super) struct Events {
     logs: BTreeMap<(Boot, TaskId), Log>,
-    eras: BTreeMap<Boot, Eras>,
+    epochs: BTreeMap<Boot, Epochs>,
     /// The current boot of each running worker.
     running: BTreeMap<NodeId, Boot>,
     quiet_since: Option<Duration>,
     handled: u64,
-    again: u64,
+    redelivered: u64,
     gaps: u64,
 }
 
 impl Events {
-    pub(super) fn check(&mut self, at: Duration, entry: &Entry, broken: &mut Vec<Broken>) {
+    pub(super) fn check(&mut self, at: Duration, entry: &Entry, violated: &mut Vec<Violated>) {
         match entry {
             Entry::Quiet => self.quiet_since = Some(at),
             Entry::FaultBegan(_) => self.quiet_since = None,
             Entry::Started { boot, .. } => drop(self.running.insert(boot.node.clone(), boot.clone())),
             Entry::Stopped { boot, .. } => drop(self.running.remove(&boot.node)),
             Entry::Granted { worker, control, given, .. } => {
-                let eras = self.eras.entry(worker.clone()).or_default();
-                eras.present += u64::from(!given);
-                eras.granted_in.insert(control.clone(), eras.present);
+                let epochs = self.epochs.entry(worker.clone()).or_default();
+                epochs.current += u64::from(!given);
+                epochs.granted_in.insert(control.clone(), epochs.current);
             }
             Entry::Emitted { worker, task, sequence } => {
                 let Some(boot) = self.running.get(worker) else { return };
@@ -72,21 +72,25 @@ impl Events {
                         "event {through} of {task} was acknowledged, but the last handled event is {}",
                         log.handled
                     );
-                    broken.push((name::ACKNOWLEDGED_AFTER, what));
+                    violated.push((name::ACKNOWLEDGED_AFTER, what));
                 }
             }
-            Entry::Handled { .. } => self.check_handled(entry, broken),
+            Entry::Handled { .. } => self.check_handled(entry, violated),
             _ => {}
         }
     }
 
-    fn check_handled(&mut self, entry: &Entry, broken: &mut Vec<Broken>) {
+    fn check_handled(&mut self, entry: &Entry, violated: &mut Vec<Violated>) {
         let Entry::Handled { at: control, worker, task, sequences, after, ends, gap } = entry else { return };
-        let era =
-            self.eras.get(worker).and_then(|eras| eras.granted_in.get(control)).copied().unwrap_or_default();
+        let epoch = self
+            .epochs
+            .get(worker)
+            .and_then(|epochs| epochs.granted_in.get(control))
+            .copied()
+            .unwrap_or_default();
         let log = self.logs.entry((worker.clone(), task.clone())).or_default();
         let (first, last) = *sequences;
-        let shown = format!("{control} handled events {first} to {last} of {task}");
+        let prefix = format!("{control} handled events {first} to {last} of {task}");
         // When a worker restarts, the event logs of its previous boot end with a gap up to `u64::MAX`,
         // followed by the end of the task.
         let lost = *ends && first == u64::MAX && *after == u64::MAX;
@@ -95,28 +99,28 @@ impl Events {
             return;
         }
         if after.checked_add(1) != Some(first) || last < first {
-            broken.push((name::EVENTS_IN_ORDER, format!("{shown}, but its checkpoint is at {after}")));
+            violated.push((name::EVENTS_IN_ORDER, format!("{prefix}, but its checkpoint is at {after}")));
         }
         if *after > log.handled {
             let what = format!(
-                "{shown} with its checkpoint at {after}, but the last handled event is {}",
+                "{prefix} with its checkpoint at {after}, but the last handled event is {}",
                 log.handled
             );
-            broken.push((name::EVENTS_IN_ORDER, what));
+            violated.push((name::EVENTS_IN_ORDER, what));
         }
         if first <= log.handled {
-            self.again += 1;
-            if era == log.handled_in {
-                broken.push((
+            self.redelivered += 1;
+            if epoch == log.handled_in {
+                violated.push((
                     name::EVENT_ONCE,
-                    format!("{shown}, but events up to {} were already handled", log.handled),
+                    format!("{prefix}, but events up to {} were already handled", log.handled),
                 ));
             }
         } else if log.ended {
-            broken.push((name::EVENTS_IN_ORDER, format!("{shown} after the task ended")));
+            violated.push((name::EVENTS_IN_ORDER, format!("{prefix} after the task ended")));
         }
         if last >= log.handled {
-            (log.handled, log.handled_in) = (last, era);
+            (log.handled, log.handled_in) = (last, epoch);
         }
         log.ended |= ends;
         while log.waiting.front().is_some_and(|(sequence, _)| *sequence <= last) {
@@ -126,9 +130,9 @@ impl Events {
         self.gaps += u64::from(*gap);
     }
 
-    pub(super) fn finish(&mut self, at: Duration) -> Vec<Broken> {
+    pub(super) fn finish(&mut self, at: Duration) -> Vec<Violated> {
         let Some(quiet) = self.quiet_since else { return Vec::new() };
-        let mut broken = Vec::new();
+        let mut violated = Vec::new();
         for ((worker, task), log) in &self.logs {
             let runs = self.running.get(&worker.node) == Some(worker);
             if let Some((sequence, emitted)) = log.waiting.front()
@@ -138,157 +142,178 @@ impl Events {
                 let what = format!(
                     "event {sequence} of {task} on {worker}, emitted at {emitted:.1?}, never arrived"
                 );
-                broken.push((name::EVENTS_ARRIVE, what));
+                violated.push((name::EVENTS_ARRIVE, what));
             }
         }
-        broken
+        violated
     }
 
     pub(super) fn count(&self, counts: &mut Counts) {
-        (counts.events, counts.events_again, counts.gaps) = (self.handled, self.again, self.gaps);
+        (counts.events, counts.events_again, counts.gaps) = (self.handled, self.redelivered, self.gaps);
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::story::{
-        Story, acknowledged, boot, emitted, ended, given, granted, handled, handled_after, missing,
-        next_boot, stopped, task,
+    use super::super::test_history::{
+        TestHistory, acknowledged, boot, emitted, ended, granted, handed_over, handled, handled_after,
+        missing, next_boot, stopped, task,
     };
     use super::*;
 
     const SECOND: Duration = Duration::from_secs(1);
 
     /// Returns a history in which `a` owns `w`, and `w` has emitted three events.
-    fn told() -> Story {
-        let story = Story::begin().then(&granted("a", 1));
-        story.then(&emitted(1)).then(&emitted(2)).then(&emitted(3))
+    fn three_emitted() -> TestHistory {
+        let history = TestHistory::begin().then(&granted("a", 1));
+        history.then(&emitted(1)).then(&emitted(2)).then(&emitted(3))
     }
 
     #[test]
-    fn events_that_come_in_order_are_good() {
-        let story = told().then(&handled("a", 1)).then(&acknowledged(1)).then(&handled("a", 2));
-        let story = story.then(&handled("a", 3)).then(&ended("a", 4, 3)).then(&acknowledged(4));
-        let counts = story.counts();
+    fn events_in_order_are_accepted() {
+        let history = three_emitted().then(&handled("a", 1)).then(&acknowledged(1)).then(&handled("a", 2));
+        let history = history.then(&handled("a", 3)).then(&ended("a", 4, 3)).then(&acknowledged(4));
+        let counts = history.counts();
         assert_eq!((counts.events, counts.events_again, counts.gaps), (4, 0, 0));
-        story.then(&Entry::Quiet).wait(ARRIVES_WITHIN + SECOND).breaks_nothing();
+        history.then(&Entry::Quiet).wait(ARRIVES_WITHIN + SECOND).assert_no_violations();
     }
 
     #[test]
-    fn an_event_that_is_left_out_breaks_the_order() {
-        told().then(&handled("a", 1)).then(&handled_after("a", (3, 3), 1)).breaks(&[name::EVENTS_IN_ORDER]);
+    fn skipped_event_is_a_violation() {
+        three_emitted()
+            .then(&handled("a", 1))
+            .then(&handled_after("a", (3, 3), 1))
+            .assert_violates(&[name::EVENTS_IN_ORDER]);
     }
 
     #[test]
-    fn a_state_that_knows_what_nobody_has_handled_breaks_the_order() {
-        told().then(&handled("a", 1)).then(&handled("a", 3)).breaks(&[name::EVENTS_IN_ORDER]);
+    fn checkpoint_ahead_of_the_handled_events_is_a_violation() {
+        three_emitted()
+            .then(&handled("a", 1))
+            .then(&handled("a", 3))
+            .assert_violates(&[name::EVENTS_IN_ORDER]);
     }
 
     #[test]
-    fn a_state_that_has_forgotten_something_breaks_the_order() {
+    fn events_that_do_not_follow_the_checkpoint_are_a_violation() {
         // After a failover, the handler has the last acknowledged checkpoint, and events must resume from
         // there.
-        let story = told().then(&handled("a", 1)).then(&handled("a", 2)).then(&granted("b", 2));
-        story.then(&handled_after("b", (3, 3), 0)).breaks(&[name::EVENTS_IN_ORDER]);
+        let history = three_emitted().then(&handled("a", 1)).then(&handled("a", 2)).then(&granted("b", 2));
+        history.then(&handled_after("b", (3, 3), 0)).assert_violates(&[name::EVENTS_IN_ORDER]);
     }
 
     #[test]
-    fn an_event_after_the_end_breaks_the_order() {
-        let story = told().then(&handled("a", 1)).then(&ended("a", 2, 1));
-        story.then(&handled("a", 3)).breaks(&[name::EVENTS_IN_ORDER]);
+    fn event_after_the_task_ended_is_a_violation() {
+        let history = three_emitted().then(&handled("a", 1)).then(&ended("a", 2, 1));
+        history.then(&handled("a", 3)).assert_violates(&[name::EVENTS_IN_ORDER]);
     }
 
     #[test]
-    fn an_event_that_comes_again_without_a_failure_breaks_its_promise() {
-        told().then(&handled("a", 1)).then(&handled("a", 1)).breaks(&[name::EVENT_ONCE]);
-        told().then(&handled("a", 1)).then(&given("b", 2)).then(&handled("b", 1)).breaks(&[name::EVENT_ONCE]);
-        told().then(&missing("a", 1, 2)).then(&missing("a", 1, 2)).breaks(&[name::EVENT_ONCE]);
-        told().then(&missing("a", 1, 2)).then(&handled("a", 2)).breaks(&[name::EVENT_ONCE]);
+    fn redelivery_without_a_failure_is_a_violation() {
+        three_emitted().then(&handled("a", 1)).then(&handled("a", 1)).assert_violates(&[name::EVENT_ONCE]);
+        three_emitted()
+            .then(&handled("a", 1))
+            .then(&handed_over("b", 2))
+            .then(&handled("b", 1))
+            .assert_violates(&[name::EVENT_ONCE]);
+        three_emitted()
+            .then(&missing("a", 1, 2))
+            .then(&missing("a", 1, 2))
+            .assert_violates(&[name::EVENT_ONCE]);
+        three_emitted().then(&missing("a", 1, 2)).then(&handled("a", 2)).assert_violates(&[name::EVENT_ONCE]);
     }
 
     #[test]
-    fn an_event_that_comes_again_after_a_failure_is_good() {
-        let story = told().then(&handled("a", 1)).then(&granted("b", 2)).then(&handled("b", 1));
-        assert_eq!(story.counts().events_again, 1);
-        story.breaks_nothing();
+    fn redelivery_after_a_failure_is_accepted() {
+        let history = three_emitted().then(&handled("a", 1)).then(&granted("b", 2)).then(&handled("b", 1));
+        assert_eq!(history.counts().events_again, 1);
+        history.assert_no_violations();
     }
 
     #[test]
-    fn after_a_failure_it_comes_again_to_one_of_them_only() {
-        let story = told().then(&handled("a", 1)).then(&granted("b", 2)).then(&handled("b", 1));
-        story.then(&given("a", 3)).then(&handled("a", 1)).breaks(&[name::EVENT_ONCE]);
+    fn one_failure_allows_only_one_redelivery() {
+        let history = three_emitted().then(&handled("a", 1)).then(&granted("b", 2)).then(&handled("b", 1));
+        history.then(&handed_over("a", 3)).then(&handled("a", 1)).assert_violates(&[name::EVENT_ONCE]);
     }
 
     #[test]
-    fn an_event_that_is_acknowledged_and_not_handled_breaks_its_promise() {
-        told().then(&acknowledged(1)).breaks(&[name::ACKNOWLEDGED_AFTER]);
-        told().then(&handled("a", 1)).then(&acknowledged(2)).breaks(&[name::ACKNOWLEDGED_AFTER]);
+    fn acknowledging_an_unhandled_event_is_a_violation() {
+        three_emitted().then(&acknowledged(1)).assert_violates(&[name::ACKNOWLEDGED_AFTER]);
+        three_emitted()
+            .then(&handled("a", 1))
+            .then(&acknowledged(2))
+            .assert_violates(&[name::ACKNOWLEDGED_AFTER]);
     }
 
     #[test]
-    fn acknowledgements_of_a_class_that_writes_no_history_say_nothing() {
-        Story::begin().then(&granted("a", 1)).then(&acknowledged(7)).breaks_nothing();
+    fn acknowledgements_of_unrecorded_tasks_are_ignored() {
+        TestHistory::begin().then(&granted("a", 1)).then(&acknowledged(7)).assert_no_violations();
     }
 
     #[test]
-    fn a_gap_stands_for_what_is_missing() {
-        let story = told().then(&missing("a", 1, 2)).then(&acknowledged(2)).then(&handled("a", 3));
-        assert_eq!((story.counts().events, story.counts().gaps), (2, 1));
-        story.then(&Entry::Quiet).wait(ARRIVES_WITHIN + SECOND).breaks_nothing();
+    fn gap_covers_lost_events() {
+        let history = three_emitted().then(&missing("a", 1, 2)).then(&acknowledged(2)).then(&handled("a", 3));
+        assert_eq!((history.counts().events, history.counts().gaps), (2, 1));
+        history.then(&Entry::Quiet).wait(ARRIVES_WITHIN + SECOND).assert_no_violations();
     }
 
     #[test]
-    fn a_gap_that_is_too_short_or_ends_before_it_begins_breaks_the_order() {
-        let short = told().then(&missing("a", 1, 1)).then(&handled("a", 3));
-        short.breaks(&[name::EVENTS_IN_ORDER]);
-        let backwards = told().then(&handled("a", 1)).then(&handled("a", 2)).then(&missing("a", 3, 2));
-        backwards.breaks(&[name::EVENTS_IN_ORDER]);
+    fn short_or_reversed_gap_is_a_violation() {
+        let short = three_emitted().then(&missing("a", 1, 1)).then(&handled("a", 3));
+        short.assert_violates(&[name::EVENTS_IN_ORDER]);
+        let backwards =
+            three_emitted().then(&handled("a", 1)).then(&handled("a", 2)).then(&missing("a", 3, 2));
+        backwards.assert_violates(&[name::EVENTS_IN_ORDER]);
     }
 
     #[test]
-    fn a_new_boot_of_the_worker_ends_the_logs_of_the_one_before() {
-        let story = told().then(&handled("a", 1)).then(&missing("a", 2, u64::MAX));
-        story.then(&ended("a", u64::MAX, u64::MAX)).breaks_nothing();
+    fn worker_restart_ends_the_logs_of_the_previous_boot() {
+        let history = three_emitted().then(&handled("a", 1)).then(&missing("a", 2, u64::MAX));
+        history.then(&ended("a", u64::MAX, u64::MAX)).assert_no_violations();
     }
 
     #[test]
-    fn after_the_end_of_all_numbers_nothing_comes() {
-        let story = told().then(&missing("a", 1, u64::MAX));
-        let story = story.then(&handled_after("a", (u64::MAX, u64::MAX), u64::MAX));
-        story.breaks(&[name::EVENTS_IN_ORDER, name::EVENT_ONCE]);
+    fn event_after_the_last_sequence_number_is_a_violation() {
+        let history = three_emitted().then(&missing("a", 1, u64::MAX));
+        let history = history.then(&handled_after("a", (u64::MAX, u64::MAX), u64::MAX));
+        history.assert_violates(&[name::EVENTS_IN_ORDER, name::EVENT_ONCE]);
     }
 
     #[test]
-    fn an_event_that_never_comes_breaks_its_promise_in_the_end() {
-        let quiet = || told().then(&handled("a", 1)).then(&Entry::Quiet);
-        quiet().wait(ARRIVES_WITHIN).breaks_nothing();
-        quiet().wait(ARRIVES_WITHIN + SECOND).end().breaks(&[name::EVENTS_ARRIVE]);
-        let late = Story::begin().then(&Entry::Quiet).wait(ARRIVES_WITHIN).then(&emitted(1));
-        late.wait(ARRIVES_WITHIN).breaks_nothing();
+    fn event_that_never_arrives_is_a_violation() {
+        let quiet = || three_emitted().then(&handled("a", 1)).then(&Entry::Quiet);
+        quiet().wait(ARRIVES_WITHIN).assert_no_violations();
+        quiet().wait(ARRIVES_WITHIN + SECOND).end().assert_violates(&[name::EVENTS_ARRIVE]);
+        let late = TestHistory::begin().then(&Entry::Quiet).wait(ARRIVES_WITHIN).then(&emitted(1));
+        late.wait(ARRIVES_WITHIN).assert_no_violations();
     }
 
     #[test]
-    fn an_event_may_stay_away_while_something_is_wrong_or_its_worker_is_gone() {
-        told().wait(10 * ARRIVES_WITHIN).breaks_nothing();
-        let again = told().then(&Entry::Quiet).then(&Entry::FaultBegan("crash a".to_owned()));
-        again.wait(10 * ARRIVES_WITHIN).breaks_nothing();
-        told().then(&Entry::Quiet).then(&stopped("w")).wait(10 * ARRIVES_WITHIN).breaks_nothing();
+    fn event_need_not_arrive_during_faults_or_after_its_worker_stopped() {
+        three_emitted().wait(10 * ARRIVES_WITHIN).assert_no_violations();
+        let again = three_emitted().then(&Entry::Quiet).then(&Entry::FaultBegan("crash a".to_owned()));
+        again.wait(10 * ARRIVES_WITHIN).assert_no_violations();
+        three_emitted()
+            .then(&Entry::Quiet)
+            .then(&stopped("w"))
+            .wait(10 * ARRIVES_WITHIN)
+            .assert_no_violations();
         let restarted = Entry::Started { boot: next_boot("w"), is_control: false };
-        let story = told().then(&stopped("w")).then(&restarted).then(&Entry::Quiet);
-        story.wait(10 * ARRIVES_WITHIN).breaks_nothing();
+        let history = three_emitted().then(&stopped("w")).then(&restarted).then(&Entry::Quiet);
+        history.wait(10 * ARRIVES_WITHIN).assert_no_violations();
     }
 
     #[test]
-    fn a_task_on_a_slow_node_may_say_that_it_has_told_after_it_was_heard() {
-        let story = Story::begin().then(&granted("a", 1)).then(&handled("a", 1)).then(&emitted(1));
-        story.then(&Entry::Quiet).wait(ARRIVES_WITHIN + SECOND).breaks_nothing();
+    fn emit_may_be_recorded_after_the_event_was_handled() {
+        let history = TestHistory::begin().then(&granted("a", 1)).then(&handled("a", 1)).then(&emitted(1));
+        history.then(&Entry::Quiet).wait(ARRIVES_WITHIN + SECOND).assert_no_violations();
     }
 
     #[test]
-    fn logs_of_different_boots_have_nothing_to_do_with_each_other() {
-        let story = told().then(&handled("a", 1)).then(&handled("a", 2));
+    fn logs_of_different_boots_are_independent() {
+        let history = three_emitted().then(&handled("a", 1)).then(&handled("a", 2));
         let (at, worker, sequences) = (boot("a"), next_boot("w"), (1, 1));
         let first = Entry::Handled { at, worker, task: task(), sequences, after: 0, ends: false, gap: false };
-        story.then(&first).breaks_nothing();
+        history.then(&first).assert_no_violations();
     }
 }

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use phalanx::InstanceState;
 use phalanx_base::Boot;
 
-use super::jobs::{Place, place};
-use super::{Broken, name};
+use super::jobs::{InstanceKey, instance_key};
+use super::{Violated, name};
 use crate::job_entry::JobEntry;
 
 #[derive(Debug, Default)]
 pub(super) struct Lifecycle {
-    successes: BTreeMap<Place, Success>,
+    successes: BTreeMap<InstanceKey, Success>,
     /// The latest update of each job.
     updates: BTreeMap<String, Update>,
 }
@@ -35,8 +35,8 @@ struct Update {
 }
 
 impl Lifecycle {
-    pub(super) fn has_succeeded(&self, place: &Place) -> bool {
-        self.successes.contains_key(place)
+    pub(super) fn has_succeeded(&self, key: &InstanceKey) -> bool {
+        self.successes.contains_key(key)
     }
 
     pub(super) fn worker_stopped(&mut self, boot: &Boot) {
@@ -46,19 +46,23 @@ impl Lifecycle {
         }
     }
 
-    pub(super) fn check(&mut self, entry: &JobEntry, broken: &mut Vec<Broken>) {
+    pub(super) fn check(&mut self, entry: &JobEntry, violated: &mut Vec<Violated>) {
         match entry {
             JobEntry::Succeeded { worker, instance } => {
-                self.successes.insert(place(instance), Success::AtWorker(worker.clone()));
+                self.successes.insert(instance_key(instance), Success::AtWorker(worker.clone()));
             }
             JobEntry::ToldEnd { instance, state: InstanceState::Succeeded, .. } => {
-                self.successes.entry(place(instance)).and_modify(|success| *success = Success::Reported);
+                self.successes
+                    .entry(instance_key(instance))
+                    .and_modify(|success| *success = Success::Reported);
             }
             JobEntry::Began { worker, instance } => {
-                let known =
-                    self.successes.get(&place(instance)).filter(|known| **known != Success::Unknowable);
+                let known = self
+                    .successes
+                    .get(&instance_key(instance))
+                    .filter(|known| **known != Success::Unknowable);
                 let what = |_| format!("{instance} started on {worker} after the instance had succeeded");
-                broken.extend(known.map(what).map(|what| (name::SUCCESS_IS_FINAL, what)));
+                violated.extend(known.map(what).map(|what| (name::SUCCESS_IS_FINAL, what)));
             }
             JobEntry::Updating { job, version, max_parallel } => {
                 let update =
@@ -75,7 +79,7 @@ impl Lifecycle {
                         "after {instance} was replaced, {unhealthy} instances of version {version} have \
                          never been healthy"
                     );
-                    broken.push((name::UPDATE_IS_BOUNDED, what));
+                    violated.push((name::UPDATE_IS_BOUNDED, what));
                 }
             }
             _ => {}
@@ -87,7 +91,7 @@ impl Lifecycle {
 mod tests {
     use phalanx::Instance;
 
-    use super::super::story::{Story, boot, stopped};
+    use super::super::test_history::{TestHistory, boot, stopped};
     use super::*;
 
     fn instance(name: &str, attempt: u64) -> Instance {
@@ -95,31 +99,32 @@ mod tests {
     }
 
     #[test]
-    fn a_success_may_be_repeated_only_if_its_worker_stopped_before_it_was_reported() {
+    fn success_may_rerun_only_if_its_worker_stopped_before_it_was_reported() {
         let succeeded = || {
-            Story::begin().then_job(&JobEntry::Succeeded { worker: boot("w"), instance: instance("#0", 1) })
+            TestHistory::begin()
+                .then_job(&JobEntry::Succeeded { worker: boot("w"), instance: instance("#0", 1) })
         };
         let again = JobEntry::Began { worker: boot("x"), instance: instance("#0", 2) };
         let (by, worker, state) = (boot("a"), boot("w").node, InstanceState::Succeeded);
         let reported =
             JobEntry::ToldEnd { by, worker, instance: instance("#0", 1), state, reason: String::new() };
-        succeeded().then_job(&again).breaks(&[name::SUCCESS_IS_FINAL]);
-        succeeded().then(&stopped("w")).then_job(&again).breaks_nothing();
+        succeeded().then_job(&again).assert_violates(&[name::SUCCESS_IS_FINAL]);
+        succeeded().then(&stopped("w")).then_job(&again).assert_no_violations();
         succeeded()
             .then_job(&reported)
             .then(&stopped("w"))
             .then_job(&again)
-            .breaks(&[name::SUCCESS_IS_FINAL]);
+            .assert_violates(&[name::SUCCESS_IS_FINAL]);
     }
 
     #[test]
-    fn the_next_instance_is_replaced_only_after_the_previous_one_was_healthy() {
+    fn next_instance_is_replaced_only_after_the_previous_one_was_healthy() {
         let health =
             |name, version, is_healthy| JobEntry::Health { instance: instance(name, 2), version, is_healthy };
         let updating = JobEntry::Updating { job: "web".to_owned(), version: 2, max_parallel: 1 };
-        let first = || Story::begin().then_job(&updating).then_job(&health("#0", 2, false));
-        first().then_job(&health("#1", 2, false)).breaks(&[name::UPDATE_IS_BOUNDED]);
-        first().then_job(&health("#1", 1, false)).breaks_nothing();
-        first().then_job(&health("#0", 2, true)).then_job(&health("#1", 2, false)).breaks_nothing();
+        let first = || TestHistory::begin().then_job(&updating).then_job(&health("#0", 2, false));
+        first().then_job(&health("#1", 2, false)).assert_violates(&[name::UPDATE_IS_BOUNDED]);
+        first().then_job(&health("#1", 1, false)).assert_no_violations();
+        first().then_job(&health("#0", 2, true)).then_job(&health("#1", 2, false)).assert_no_violations();
     }
 }

@@ -10,9 +10,9 @@ mod events;
 mod job_lifecycle;
 mod jobs;
 mod ownership;
-#[cfg(test)]
-mod story;
 mod tasks;
+#[cfg(test)]
+mod test_history;
 mod topics;
 
 use std::time::Duration;
@@ -185,7 +185,7 @@ pub mod name {
 }
 
 /// The name of a violated property and a description of the violation.
-pub(crate) type Broken = (&'static str, String);
+pub(crate) type Violated = (&'static str, String);
 
 /// Counts of the activity in a run. Use them to check that a passing run did exercise the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -226,42 +226,42 @@ pub(crate) struct Properties {
 
 impl Properties {
     /// Checks an entry and returns the properties that it violates.
-    pub(crate) fn check(&mut self, at: Duration, entry: &Entry) -> Vec<Broken> {
-        let mut broken = Vec::new();
-        self.grants.check(at, entry, &mut broken);
-        self.calls.check(at, entry, &mut broken);
-        self.tasks.check(entry, &mut broken);
-        self.events.check(at, entry, &mut broken);
-        self.jobs.check(entry, &mut broken);
+    pub(crate) fn check(&mut self, at: Duration, entry: &Entry) -> Vec<Violated> {
+        let mut violated = Vec::new();
+        self.grants.check(at, entry, &mut violated);
+        self.calls.check(at, entry, &mut violated);
+        self.tasks.check(entry, &mut violated);
+        self.events.check(at, entry, &mut violated);
+        self.jobs.check(entry, &mut violated);
         self.topics.check(entry);
         match entry {
             Entry::Received { number, whole } => {
                 self.transfers += 1;
                 if !whole {
-                    broken.push((
+                    violated.push((
                         name::WHOLE_TRANSFER,
                         format!("transfer {number} differs from what was sent"),
                     ));
                 }
             }
-            Entry::Panicked { node, words } => broken.push((name::NO_PANIC, format!("on {node}: {words}"))),
+            Entry::Panicked { node, words } => violated.push((name::NO_PANIC, format!("on {node}: {words}"))),
             _ => {}
         }
-        broken
+        violated
     }
 
     /// Checks a job entry and returns the properties that it violates.
-    pub(crate) fn check_job(&mut self, entry: &JobEntry) -> Vec<Broken> {
-        let mut broken = Vec::new();
-        self.jobs.check_job(entry, &mut broken);
-        broken
+    pub(crate) fn check_job(&mut self, entry: &JobEntry) -> Vec<Violated> {
+        let mut violated = Vec::new();
+        self.jobs.check_job(entry, &mut violated);
+        violated
     }
 
     /// Checks a topic entry and returns the properties that it violates.
-    pub(crate) fn check_topic(&mut self, entry: &TopicEntry) -> Vec<Broken> {
-        let mut broken = Vec::new();
-        self.topics.check_topic(entry, &mut broken);
-        broken
+    pub(crate) fn check_topic(&mut self, entry: &TopicEntry) -> Vec<Violated> {
+        let mut violated = Vec::new();
+        self.topics.check_topic(entry, &mut violated);
+        violated
     }
 
     pub(crate) fn topic_counts(&self) -> TopicCounts {
@@ -274,10 +274,10 @@ impl Properties {
     }
 
     /// Returns the violations that can only be detected at the end of the run.
-    pub(crate) fn finish(&mut self, at: Duration) -> Vec<Broken> {
-        let mut broken = self.calls.finish(at);
-        broken.extend(self.events.finish(at));
-        broken
+    pub(crate) fn finish(&mut self, at: Duration) -> Vec<Violated> {
+        let mut violated = self.calls.finish(at);
+        violated.extend(self.events.finish(at));
+        violated
     }
 
     pub(crate) fn counts(&self) -> Counts {
@@ -294,26 +294,26 @@ impl Properties {
 mod tests {
     use std::collections::BTreeSet;
 
-    use super::story::Story;
+    use super::test_history::TestHistory;
     use super::*;
 
     #[test]
-    fn a_transfer_that_is_not_whole_breaks_its_promise() {
-        let received = |whole| Entry::Received { number: 1, whole };
-        let story = Story::begin().then(&received(true));
-        assert_eq!(story.counts().transfers, 1);
-        story.breaks_nothing();
-        Story::begin().then(&received(false)).breaks(&[name::WHOLE_TRANSFER]);
+    fn corrupt_transfer_is_a_violation() {
+        let received = |is_intact| Entry::Received { number: 1, whole: is_intact };
+        let history = TestHistory::begin().then(&received(true));
+        assert_eq!(history.counts().transfers, 1);
+        history.assert_no_violations();
+        TestHistory::begin().then(&received(false)).assert_violates(&[name::WHOLE_TRANSFER]);
     }
 
     #[test]
-    fn a_panic_breaks_its_promise() {
+    fn panic_is_a_violation() {
         let panicked = Entry::Panicked { node: "worker-1".to_owned(), words: "no way".to_owned() };
-        Story::begin().then(&panicked).breaks(&[name::NO_PANIC]);
+        TestHistory::begin().then(&panicked).assert_violates(&[name::NO_PANIC]);
     }
 
     #[test]
-    fn each_promise_has_a_name_of_its_own() {
+    fn property_names_are_unique() {
         assert_eq!(name::ALL.iter().collect::<BTreeSet<_>>().len(), name::ALL.len());
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Broken, Counts, name};
+use super::{Counts, Violated, name};
 use crate::history::Entry;
 
 #[derive(Debug, Default)]
@@ -12,12 +12,12 @@ pub(super) struct TaskEnds {
 }
 
 impl TaskEnds {
-    pub(super) fn check(&mut self, entry: &Entry, broken: &mut Vec<Broken>) {
+    pub(super) fn check(&mut self, entry: &Entry, violated: &mut Vec<Violated>) {
         match entry {
             Entry::TaskEnded { task, how } => {
                 let before = self.ends.entry(*task).or_insert_with(|| how.clone());
                 if before != how {
-                    broken.push((
+                    violated.push((
                         name::TASK_ONCE,
                         format!("task {task} ended as {before}, and later as {how}"),
                     ));
@@ -27,7 +27,7 @@ impl TaskEnds {
                 let last = self.last_commands.entry(*task).or_default();
                 if command <= last {
                     let what = format!("task {task} received command {command} after command {last}");
-                    broken.push((name::COMMANDS_IN_ORDER, what));
+                    violated.push((name::COMMANDS_IN_ORDER, what));
                 }
                 *last = (*last).max(*command);
             }
@@ -42,7 +42,7 @@ impl TaskEnds {
 
 #[cfg(test)]
 mod tests {
-    use super::super::story::Story;
+    use super::super::test_history::TestHistory;
     use super::*;
 
     fn ended(task: u64, how: &str) -> Entry {
@@ -54,27 +54,38 @@ mod tests {
     }
 
     #[test]
-    fn an_end_that_is_told_twice_is_one_end() {
-        let story = Story::begin().then(&ended(1, "Ok(7)")).then(&ended(1, "Ok(7)")).then(&ended(2, "Ok(8)"));
-        assert_eq!(story.counts().tasks, 2);
-        story.breaks_nothing();
+    fn same_outcome_recorded_twice_counts_once() {
+        let history =
+            TestHistory::begin().then(&ended(1, "Ok(7)")).then(&ended(1, "Ok(7)")).then(&ended(2, "Ok(8)"));
+        assert_eq!(history.counts().tasks, 2);
+        history.assert_no_violations();
     }
 
     #[test]
-    fn an_end_that_changes_breaks_its_promise() {
-        Story::begin().then(&ended(1, "Ok(7)")).then(&ended(1, "Ok(8)")).breaks(&[name::TASK_ONCE]);
+    fn changed_outcome_is_a_violation() {
+        TestHistory::begin()
+            .then(&ended(1, "Ok(7)"))
+            .then(&ended(1, "Ok(8)"))
+            .assert_violates(&[name::TASK_ONCE]);
     }
 
     #[test]
-    fn commands_that_grow_are_in_order_even_if_some_are_missing() {
+    fn increasing_commands_are_in_order_even_with_gaps() {
         // A command that was not executed leaves a gap, and each task numbers its commands separately.
-        Story::begin().then(&commanded(1, 1)).then(&commanded(1, 3)).then(&commanded(2, 1)).breaks_nothing();
+        TestHistory::begin()
+            .then(&commanded(1, 1))
+            .then(&commanded(1, 3))
+            .then(&commanded(2, 1))
+            .assert_no_violations();
     }
 
     #[test]
-    fn commands_that_come_again_or_too_late_break_their_promise() {
-        Story::begin().then(&commanded(1, 1)).then(&commanded(1, 1)).breaks(&[name::COMMANDS_IN_ORDER]);
-        let overtaken = Story::begin().then(&commanded(1, 2)).then(&commanded(1, 1));
-        overtaken.breaks(&[name::COMMANDS_IN_ORDER]);
+    fn repeated_or_reordered_commands_are_a_violation() {
+        TestHistory::begin()
+            .then(&commanded(1, 1))
+            .then(&commanded(1, 1))
+            .assert_violates(&[name::COMMANDS_IN_ORDER]);
+        let overtaken = TestHistory::begin().then(&commanded(1, 2)).then(&commanded(1, 1));
+        overtaken.assert_violates(&[name::COMMANDS_IN_ORDER]);
     }
 }

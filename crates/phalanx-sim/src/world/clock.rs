@@ -33,12 +33,12 @@ impl Clock {
 
 /// The wall clock of one machine.
 #[derive(Debug)]
-pub(crate) struct TimeOfDay {
+pub(crate) struct SimWallClock {
     clock: Clock,
     ahead_ms: AtomicI64,
 }
 
-impl TimeOfDay {
+impl SimWallClock {
     pub(crate) fn new(clock: Clock) -> Self {
         Self { clock, ahead_ms: AtomicI64::new(0) }
     }
@@ -49,7 +49,7 @@ impl TimeOfDay {
     }
 }
 
-impl WallClock for TimeOfDay {
+impl WallClock for SimWallClock {
     fn unix_ms(&self) -> u64 {
         let elapsed_ms = u64::try_from(self.clock.elapsed().as_millis()).unwrap_or(u64::MAX);
         let now = BEGIN_UNIX_MS.saturating_add(elapsed_ms);

@@ -19,7 +19,7 @@ pub(crate) type OnPanic = Arc<dyn Fn(&str) + Send + Sync>;
 
 /// The scheduling state of a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Life {
+enum RunState {
     Running,
     /// Suspended as by SIGSTOP: no task runs, and expired timers fire when the process resumes.
     Paused,
@@ -27,11 +27,11 @@ enum Life {
 }
 
 struct State {
-    life: Life,
+    run_state: RunState,
     /// The delay before each poll of a task.
     lag: Duration,
     /// The number of times that the process was paused, resumed or changed speed.
-    hindrances: u64,
+    disruptions: u64,
     /// The wakers of the process's tasks, in spawn order. All are woken when the state changes.
     tasks: BTreeMap<u64, Waker>,
     next_task: u64,
@@ -47,9 +47,9 @@ pub(crate) struct Gate {
 impl Gate {
     pub(crate) fn new(on_panic: OnPanic) -> Arc<Self> {
         let state = State {
-            life: Life::Running,
+            run_state: RunState::Running,
             lag: Duration::ZERO,
-            hindrances: 0,
+            disruptions: 0,
             tasks: BTreeMap::new(),
             next_task: 0,
         };
@@ -62,7 +62,7 @@ impl Gate {
 
     /// Kills the process immediately. None of its tasks runs again.
     pub(crate) fn kill(&self) {
-        self.change(|state| state.life = Life::Dead);
+        self.change(|state| state.run_state = RunState::Dead);
         self.died.notify_waiters();
     }
 
@@ -78,9 +78,9 @@ impl Gate {
     /// Pauses or resumes the process. Has no effect on a killed process.
     pub(crate) fn pause(&self, paused: bool) {
         self.change(|state| {
-            if state.life != Life::Dead {
-                state.life = if paused { Life::Paused } else { Life::Running };
-                state.hindrances += 1;
+            if state.run_state != RunState::Dead {
+                state.run_state = if paused { RunState::Paused } else { RunState::Running };
+                state.disruptions += 1;
             }
         });
     }
@@ -89,18 +89,18 @@ impl Gate {
     pub(crate) fn slow_down(&self, lag: Duration) {
         self.change(|state| {
             state.lag = lag;
-            state.hindrances += 1;
+            state.disruptions += 1;
         });
     }
 
     /// Returns whether the process is neither paused nor killed. It may be slowed down.
     pub(crate) fn is_running(&self) -> bool {
-        self.lock().life == Life::Running
+        self.lock().run_state == RunState::Running
     }
 
     /// Returns a counter that increases whenever the process is paused, resumed or changes speed.
-    pub(crate) fn hindrances(&self) -> u64 {
-        self.lock().hindrances
+    pub(crate) fn disruptions(&self) -> u64 {
+        self.lock().disruptions
     }
 
     /// Returns whether the process is currently slowed down.
@@ -109,7 +109,7 @@ impl Gate {
     }
 
     pub(crate) fn is_dead(&self) -> bool {
-        self.lock().life == Life::Dead
+        self.lock().run_state == RunState::Dead
     }
 
     fn change(&self, change: impl FnOnce(&mut State)) {
@@ -128,7 +128,7 @@ impl Gate {
             state.next_task += 1;
             state.next_task
         };
-        Gated { gate: self.clone(), id, work: Some(work), turn: None }
+        Gated { gate: self.clone(), id, work: Some(work), poll_delay: None }
     }
 }
 
@@ -138,7 +138,7 @@ pub(crate) struct Gated {
     id: u64,
     work: Option<Work>,
     /// The timer that delays the next poll while the process is slowed down.
-    turn: Option<Pin<Box<Sleep>>>,
+    poll_delay: Option<Pin<Box<Sleep>>>,
 }
 
 impl Future for Gated {
@@ -146,41 +146,41 @@ impl Future for Gated {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let this = &mut *self;
-        let (life, lag) = {
+        let (run_state, lag) = {
             let mut state = this.gate.lock();
             match state.tasks.get(&this.id) {
                 Some(known) if known.will_wake(cx.waker()) => {}
                 _ => drop(state.tasks.insert(this.id, cx.waker().clone())),
             }
-            (state.life, state.lag)
+            (state.run_state, state.lag)
         };
-        match life {
-            Life::Dead => {
+        match run_state {
+            RunState::Dead => {
                 this.work = None;
                 return Poll::Ready(());
             }
-            Life::Paused => return Poll::Pending,
-            Life::Running => {}
+            RunState::Paused => return Poll::Pending,
+            RunState::Running => {}
         }
-        if this.turn.is_some() || !lag.is_zero() {
-            let turn = this.turn.get_or_insert_with(|| Box::pin(tokio::time::sleep(lag)));
-            if turn.as_mut().poll(cx).is_pending() {
+        if this.poll_delay.is_some() || !lag.is_zero() {
+            let poll_delay = this.poll_delay.get_or_insert_with(|| Box::pin(tokio::time::sleep(lag)));
+            if poll_delay.as_mut().poll(cx).is_pending() {
                 return Poll::Pending;
             }
-            this.turn = None;
+            this.poll_delay = None;
         }
         let Some(work) = &mut this.work else { return Poll::Ready(()) };
         match catch_unwind(AssertUnwindSafe(|| work.as_mut().poll(cx))) {
             Ok(outcome) => outcome,
             Err(panic) => {
-                (this.gate.on_panic)(message(&*panic));
+                (this.gate.on_panic)(panic_message(&*panic));
                 Poll::Ready(())
             }
         }
     }
 }
 
-fn message(panic: &(dyn Any + Send)) -> &str {
+fn panic_message(panic: &(dyn Any + Send)) -> &str {
     let text = panic.downcast_ref::<&str>().copied();
     text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("a panic without a message")
 }
@@ -210,7 +210,7 @@ impl Spawn for GatedSpawn {
             return;
         }
         if let Err(panic) = catch_unwind(AssertUnwindSafe(work)) {
-            (self.0.on_panic)(message(&*panic));
+            (self.0.on_panic)(panic_message(&*panic));
         }
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use phalanx_data::{DataServer, Depot, DepotConfig, IndexFile};
+use phalanx_data::{DataServer, IndexFile, ReplicaStore, ReplicaStoreConfig};
 use tokio::time::Instant;
 
 /// Storage capacity of each worker, in bytes. More than any simulation writes.
@@ -13,8 +13,8 @@ const BYTES_MAX: u64 = 1 << 30;
 /// The time at which a data server's clock starts, in milliseconds since the Unix epoch.
 const BEGIN_MS: u64 = 1_750_000_000_000;
 
-fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    of.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The data disks of all workers in a simulation, and the data servers that use them.
@@ -29,19 +29,19 @@ pub(crate) struct IndexDisks {
 struct Synced {
     bytes: Vec<u8>,
     /// The number of the latest open of the file. Only that handle may sync, which excludes dead processes.
-    opening: u64,
+    open_count: u64,
 }
 
 impl IndexDisks {
     /// Creates the data server for a new process on a machine, with the data that is on the machine's disk.
     pub(crate) fn server(&self, machine: &str) -> DataServer {
         let disk = lock(&self.disks).entry(machine.to_owned()).or_default().clone();
-        let config = DepotConfig { cluster: "sim".to_owned(), bytes_max: BYTES_MAX };
+        let config = ReplicaStoreConfig { cluster: "sim".to_owned(), bytes_max: BYTES_MAX };
         let open_file = move || Ok(Box::new(File::open(disk.clone())) as Box<dyn IndexFile>);
-        let depot = Depot::over(config, open_file)
+        let store = ReplicaStore::over(config, open_file)
             .expect("a replica store should open or rebuild any in-memory index");
         let begin = Instant::now();
-        let server = DataServer::new(depot, move || {
+        let server = DataServer::new(store, move || {
             let since = Instant::now().saturating_duration_since(begin).as_millis();
             BEGIN_MS + u64::try_from(since).unwrap_or(u64::MAX)
         });
@@ -58,7 +58,7 @@ impl IndexDisks {
     pub(crate) fn tamper(&self, machine: &str, change: impl FnOnce(&mut Vec<u8>)) {
         if let Some(disk) = lock(&self.disks).get(machine) {
             let mut synced = lock(disk);
-            synced.opening += 1;
+            synced.open_count += 1;
             change(&mut synced.bytes);
         }
     }
@@ -72,24 +72,24 @@ impl IndexDisks {
 /// One process's handle to the index file.
 struct File {
     disk: Arc<Mutex<Synced>>,
-    opening: u64,
-    now: Mutex<Now>,
+    open_count: u64,
+    cache: Mutex<PageCache>,
 }
 
 /// The file's contents as the process sees them, and the byte ranges written since the last sync.
-struct Now {
+struct PageCache {
     bytes: Vec<u8>,
     unsynced: Vec<(usize, usize)>,
 }
 
 impl File {
     fn open(disk: Arc<Mutex<Synced>>) -> Self {
-        let (bytes, opening) = {
+        let (bytes, open_count) = {
             let mut synced = lock(&disk);
-            synced.opening += 1;
-            (synced.bytes.clone(), synced.opening)
+            synced.open_count += 1;
+            (synced.bytes.clone(), synced.open_count)
         };
-        Self { disk, opening, now: Mutex::new(Now { bytes, unsynced: Vec::new() }) }
+        Self { disk, open_count, cache: Mutex::new(PageCache { bytes, unsynced: Vec::new() }) }
     }
 }
 
@@ -101,41 +101,41 @@ fn range(offset: u64, length: usize, bytes: &[u8]) -> io::Result<std::ops::Range
 
 impl IndexFile for File {
     fn len(&self) -> io::Result<u64> {
-        Ok(lock(&self.now).bytes.len() as u64)
+        Ok(lock(&self.cache).bytes.len() as u64)
     }
 
     fn read(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
-        let now = lock(&self.now);
-        let range = range(offset, bytes.len(), &now.bytes)?;
-        bytes.copy_from_slice(&now.bytes[range]);
+        let cache = lock(&self.cache);
+        let range = range(offset, bytes.len(), &cache.bytes)?;
+        bytes.copy_from_slice(&cache.bytes[range]);
         Ok(())
     }
 
     fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        let mut now = lock(&self.now);
-        let range = range(offset, bytes.len(), &now.bytes)?;
-        now.unsynced.push((range.start, range.end));
-        now.bytes[range].copy_from_slice(bytes);
+        let mut cache = lock(&self.cache);
+        let range = range(offset, bytes.len(), &cache.bytes)?;
+        cache.unsynced.push((range.start, range.end));
+        cache.bytes[range].copy_from_slice(bytes);
         Ok(())
     }
 
     fn set_len(&self, length: u64) -> io::Result<()> {
-        let mut now = lock(&self.now);
-        now.bytes.resize(usize::try_from(length).unwrap_or(usize::MAX), 0);
+        let mut cache = lock(&self.cache);
+        cache.bytes.resize(usize::try_from(length).unwrap_or(usize::MAX), 0);
         Ok(())
     }
 
     fn sync(&self) -> io::Result<()> {
-        let (mut now, mut synced) = (lock(&self.now), lock(&self.disk));
-        if synced.opening != self.opening {
+        let (mut cache, mut synced) = (lock(&self.cache), lock(&self.disk));
+        if synced.open_count != self.open_count {
             return Err(io::Error::other("the process that opened this file is dead"));
         }
-        let unsynced = std::mem::take(&mut now.unsynced);
-        synced.bytes.resize(now.bytes.len(), 0);
+        let unsynced = std::mem::take(&mut cache.unsynced);
+        synced.bytes.resize(cache.bytes.len(), 0);
         for (begin, end) in unsynced {
-            let end = end.min(now.bytes.len());
+            let end = end.min(cache.bytes.len());
             if begin < end {
-                synced.bytes[begin..end].copy_from_slice(&now.bytes[begin..end]);
+                synced.bytes[begin..end].copy_from_slice(&cache.bytes[begin..end]);
             }
         }
         Ok(())

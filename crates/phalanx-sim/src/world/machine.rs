@@ -6,15 +6,15 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use phalanx_base::Role;
 
-use super::clock::{Clock, TimeOfDay};
+use super::clock::{Clock, SimWallClock};
 use super::disk::Disk;
-use super::names::SimResolver;
+use super::dns::SimResolver;
 
 pub(crate) struct Machine {
     pub(crate) role: Role,
     pub(crate) ip: IpAddr,
     pub(crate) disk: Arc<Disk>,
-    pub(crate) time: Arc<TimeOfDay>,
+    pub(crate) time: Arc<SimWallClock>,
     pub(crate) resolver: Arc<SimResolver>,
     boots: AtomicU64,
     /// The number of active faults that keep this machine's node from starting.
@@ -27,7 +27,7 @@ impl Machine {
             role,
             ip,
             disk: Arc::default(),
-            time: Arc::new(TimeOfDay::new(clock)),
+            time: Arc::new(SimWallClock::new(clock)),
             resolver,
             boots: AtomicU64::new(0),
             holds: AtomicU32::new(0),

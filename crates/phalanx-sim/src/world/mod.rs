@@ -2,10 +2,10 @@
 
 pub(crate) mod clock;
 mod disk;
+mod dns;
 mod gate;
 mod index_disk;
 mod machine;
-mod names;
 pub(crate) mod random;
 
 use std::collections::BTreeMap;
@@ -22,21 +22,21 @@ use phalanx_base::{Boot, Role, Work};
 use phalanx_transport::TlsProvider;
 
 use crate::history::{Entry, History, Recorder};
-use crate::network::{Interface, Wire};
+use crate::network::{Interface, SimNetwork};
 use crate::trace::Trace;
 use clock::Clock;
 pub(crate) use disk::Health;
+use dns::{Names, SimResolver};
 use gate::{Gate, GatedSpawn};
 pub(crate) use index_disk::IndexDisks;
 pub(crate) use machine::Machine;
-use names::{Names, SimResolver};
 use random::{SeededEntropy, stream, tls};
 
 /// The port on which every node listens.
 const PORT: u16 = 7000;
 
 /// Delay before a node is restarted after it exited on its own or failed to start.
-const RESTART_PAUSE: Duration = Duration::from_secs(1);
+const RESTART_DELAY: Duration = Duration::from_secs(1);
 
 /// The user's function that customizes a control node's builder.
 pub(crate) type MakeControl = Arc<dyn Fn(ControlBuilder, &NodeSeams) -> ControlBuilder + Send + Sync>;
@@ -62,7 +62,7 @@ pub(crate) struct Plan {
     pub(crate) workers: usize,
     pub(crate) config: Config,
     /// Whether every node is configured with the addresses of the control nodes.
-    pub(crate) introduced: bool,
+    pub(crate) has_static_peers: bool,
     pub(crate) make_control: MakeControl,
     pub(crate) make_worker: MakeWorker,
     /// The workers' data disks, if object storage is enabled.
@@ -98,7 +98,7 @@ pub(crate) struct World {
     pub(crate) seed: u64,
     pub(crate) clock: Clock,
     pub(crate) trace: Arc<Trace>,
-    pub(crate) wire: Arc<Wire>,
+    pub(crate) network: Arc<SimNetwork>,
     pub(crate) history: Arc<History>,
     pub(crate) machines: BTreeMap<String, Machine>,
     processes: Mutex<BTreeMap<String, Process>>,
@@ -113,7 +113,7 @@ impl World {
         let clock = Clock::start();
         let trace = Arc::new(Trace::new());
         let history = History::new(clock, trace.clone());
-        let wire = Wire::new(stream(seed, "network"), clock, trace.clone());
+        let network = SimNetwork::new(stream(seed, "network"), clock, trace.clone());
         let controls =
             (1..=plan.controls).map(|n| (format!("control-{n}"), Role::Control, [10, 0, 0, n as u8]));
         let workers = (1..=plan.workers).map(|n| (format!("worker-{n}"), Role::Worker, [10, 0, 1, n as u8]));
@@ -127,7 +127,7 @@ impl World {
         let machines = list.into_iter().map(machine).collect();
         let secret = Secret::generate(&SeededEntropy::new(stream(seed, "secret")));
         let (processes, tls) = (Mutex::default(), tls(seed));
-        Arc::new(Self { seed, clock, trace, wire, history, machines, processes, plan, secret, tls })
+        Arc::new(Self { seed, clock, trace, network, history, machines, processes, plan, secret, tls })
     }
 
     fn processes(&self) -> MutexGuard<'_, BTreeMap<String, Process>> {
@@ -183,7 +183,7 @@ impl World {
 
     /// Starts a machine's node, unless it is running or a fault holds it down. Retries until the start
     /// succeeds.
-    pub(crate) async fn ensure(self: Arc<Self>, name: String) {
+    pub(crate) async fn ensure_running(self: Arc<Self>, name: String) {
         loop {
             if self.machine(&name).is_held() || self.process(&name).is_some() {
                 return;
@@ -192,7 +192,7 @@ impl World {
                 Ok(process) => return self.supervise(name, process),
                 Err(why) => {
                     self.trace.add(self.clock.elapsed(), format_args!("{name} does not start: {why}"));
-                    tokio::time::sleep(RESTART_PAUSE).await;
+                    tokio::time::sleep(RESTART_DELAY).await;
                 }
             }
         }
@@ -207,19 +207,19 @@ impl World {
                 () = process.node.stopped() => {}
             }
             // Give the node's remaining links time to close.
-            tokio::time::sleep(RESTART_PAUSE).await;
+            tokio::time::sleep(RESTART_DELAY).await;
             if self.process(&name).is_some_and(|now| Arc::ptr_eq(&now.gate, &process.gate)) {
                 self.end(&name, false);
             }
-            self.ensure(name).await;
+            self.ensure_running(name).await;
         });
     }
 
     async fn start(&self, name: &str) -> Result<Process, String> {
         let machine = self.machine(name);
-        let (words, history) = (name.to_owned(), self.history.clone());
+        let (node_name, history) = (name.to_owned(), self.history.clone());
         let gate = Gate::new(Arc::new(move |panic: &str| {
-            history.record(&Entry::Panicked { node: words.clone(), words: panic.to_owned() });
+            history.record(&Entry::Panicked { node: node_name.clone(), words: panic.to_owned() });
         }));
         let environment = self.environment(name, machine, &gate);
         let seams = NodeSeams {
@@ -265,7 +265,7 @@ impl World {
     fn environment(&self, name: &str, machine: &Machine, gate: &Arc<Gate>) -> Environment {
         let random = stream(self.seed, &format!("{name} {}", machine.next_boot()));
         Environment {
-            network: Arc::new(Interface { wire: self.wire.clone(), ip: machine.ip }),
+            network: Arc::new(Interface { network: self.network.clone(), ip: machine.ip }),
             wall_clock: machine.time.clone(),
             entropy: Arc::new(SeededEntropy::new(random)),
             tls: self.tls.clone(),
@@ -282,7 +282,7 @@ impl World {
 
     /// Returns the addresses of all control nodes, or none if the nodes must discover each other.
     fn peers(&self) -> StaticPeers {
-        if !self.plan.introduced {
+        if !self.plan.has_static_peers {
             return StaticPeers::default();
         }
         let controls = self.machines.iter().filter(|(_, machine)| machine.role == Role::Control);
@@ -295,7 +295,7 @@ impl World {
     /// Kills a machine's process immediately, if one is running.
     pub(crate) fn end(&self, name: &str, killed: bool) {
         let Some(process) = self.processes().remove(name) else { return };
-        self.wire.unbind(self.machine(name).ip);
+        self.network.unbind(self.machine(name).ip);
         process.gate.kill();
         self.history.record(&Entry::Stopped { boot: process.boot, killed });
     }

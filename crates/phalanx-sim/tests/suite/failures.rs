@@ -49,7 +49,7 @@ async fn panics(cluster: Cluster) {
     assert_eq!(first, last, "the worker has restarted");
 }
 
-async fn breaks_a_promise(cluster: Cluster) {
+async fn violates_a_property(cluster: Cluster) {
     let (first, last) = boots(&cluster).await;
     if first != last {
         cluster.history().violated(SAME_BOOT, format!("{first}, and now {last}"));
@@ -61,7 +61,7 @@ async fn breaks_a_promise(cluster: Cluster) {
 fn failing() {
     match std::env::var(FAIL).as_deref() {
         Ok("panic") => faulty().first_seed(40).seeds(3).run(panics),
-        Ok("promise") => faulty().first_seed(40).seeds(1).run(breaks_a_promise),
+        Ok("promise") => faulty().first_seed(40).seeds(1).run(violates_a_property),
         _ => {}
     }
 }
@@ -80,7 +80,7 @@ fn output(how: &str, replay: &[(&str, &str)]) -> String {
 }
 
 #[test]
-fn a_scenario_that_panics_names_its_seed_and_the_replay_which_panics_too() {
+fn scenario_panic_reports_the_seed_and_a_replay_that_also_panics() {
     let printed = output("panic", &[]);
     assert!(printed.contains("seed 40: "), "{printed}");
     assert!(printed.contains("the worker has restarted"), "{printed}");
@@ -92,13 +92,13 @@ fn a_scenario_that_panics_names_its_seed_and_the_replay_which_panics_too() {
 }
 
 #[test]
-fn a_broken_promise_of_ones_own_is_named() {
+fn violated_custom_property_is_named() {
     let printed = output("promise", &[(sim::ONLY, "2")]);
     assert!(printed.contains("seed 40: ") && printed.contains(SAME_BOOT), "{printed}");
 }
 
 #[test]
-fn shrinking_leaves_only_what_matters() {
+fn shrinking_keeps_only_the_relevant_episode() {
     let report = faulty().run_seed(1, panics);
     assert_eq!(report.episodes.len(), 5);
     assert!(report.failed.is_some());
@@ -110,7 +110,7 @@ fn shrinking_leaves_only_what_matters() {
 }
 
 #[test]
-fn what_does_not_hold_in_the_end_is_a_broken_promise() {
+fn unmet_liveness_property_is_a_violation() {
     // Call `settle` while a fault is still active.
     let report = sim::cluster().controls(2).workers(1).run_seed(1, async |cluster| {
         cluster.formed().await;

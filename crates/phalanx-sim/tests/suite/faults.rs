@@ -56,7 +56,7 @@ fn worker() -> NodeId {
 }
 
 /// Sends a request to the worker, with a deadline of two seconds.
-async fn ask(cluster: &Cluster) -> Result<u64, CallError<Nothing>> {
+async fn request(cluster: &Cluster) -> Result<u64, CallError<Nothing>> {
     let options = CallOptions { deadline: 2 * SECOND, ..CallOptions::default() };
     cluster.any_control().worker(worker()).with(options).request::<Count>(()).await
 }
@@ -86,41 +86,41 @@ fn cut(from: &str, to: &str) -> Fault {
 }
 
 #[test]
-fn a_paused_worker_answers_nothing_and_then_goes_on() {
+fn paused_worker_does_not_respond_until_it_resumes() {
     let counter = Counter::default();
     two(&counter).run(async |cluster| {
         cluster.formed().await;
         let before = boot(&cluster);
         cluster.fault(Fault::Pause { node: "worker-1".to_owned() }, 5 * SECOND);
         cluster.sleep(SECOND).await;
-        assert!(ask(&cluster).await.is_err());
+        assert!(request(&cluster).await.is_err());
         cluster.formed().await;
         cluster.sleep(5 * SECOND).await;
-        assert!(ask(&cluster).await.is_ok());
+        assert!(request(&cluster).await.is_ok());
         assert_eq!(boot(&cluster), before, "a pause should not restart the worker");
     });
 }
 
 #[test]
-fn a_slow_worker_answers_late() {
+fn slow_worker_responds_late() {
     let counter = Counter::default();
     two(&counter).run(async |cluster| {
         cluster.formed().await;
         let begin = cluster.elapsed();
-        ask(&cluster).await.unwrap();
+        request(&cluster).await.unwrap();
         let usual = cluster.elapsed() - begin;
         let lag = Duration::from_millis(50);
         cluster.fault(Fault::Slow { node: "worker-1".to_owned(), lag }, 10 * SECOND);
         cluster.sleep(SECOND).await;
         let begin = cluster.elapsed();
-        ask(&cluster).await.unwrap();
+        request(&cluster).await.unwrap();
         let slow = cluster.elapsed() - begin;
         assert!(slow >= usual + lag, "the request took {usual:?} normally and {slow:?} on the slow worker");
     });
 }
 
 #[test]
-fn a_cut_in_one_direction_lets_the_other_through() {
+fn one_way_cut_does_not_affect_the_opposite_direction() {
     let counter = Counter::default();
     two(&counter).run(async |cluster| {
         cluster.formed().await;
@@ -128,7 +128,7 @@ fn a_cut_in_one_direction_lets_the_other_through() {
         cluster.fault(cut("control-1", "worker-1"), 3 * SECOND);
         // Let the injection task start the fault.
         cluster.sleep(Duration::from_millis(10)).await;
-        assert!(ask(&cluster).await.is_err());
+        assert!(request(&cluster).await.is_err());
         assert_eq!(counter.runs(), before, "the request should not arrive");
         cluster.sleep(5 * SECOND).await;
         cluster.formed().await;
@@ -136,13 +136,13 @@ fn a_cut_in_one_direction_lets_the_other_through() {
         let before = counter.runs();
         cluster.fault(cut("worker-1", "control-1"), 3 * SECOND);
         cluster.sleep(Duration::from_millis(10)).await;
-        assert!(ask(&cluster).await.is_err());
+        assert!(request(&cluster).await.is_err());
         assert_eq!(counter.runs(), before + 1, "the request should arrive although the reply is lost");
     });
 }
 
 #[test]
-fn a_host_says_that_its_process_has_died_and_a_dead_host_says_nothing() {
+fn process_crash_is_detected_faster_than_a_silent_crash() {
     let counter = Counter::default();
     two(&counter).run(async |cluster| {
         let mut noticed = Vec::new();
@@ -166,7 +166,7 @@ fn a_host_says_that_its_process_has_died_and_a_dead_host_says_nothing() {
 
 /// Crashes the worker for long enough that the control node forgets it, and restarts it while DNS lookups
 /// fail. Returns whether the worker reconnects without DNS.
-async fn finds_its_way(cluster: &Cluster, wipe: bool) -> bool {
+async fn reconnects_without_dns(cluster: &Cluster, wipe: bool) -> bool {
     cluster.formed().await;
     let before = boot(cluster);
     cluster.fault(Fault::NameService { node: "worker-1".to_owned() }, 180 * SECOND);
@@ -180,19 +180,22 @@ async fn finds_its_way(cluster: &Cluster, wipe: bool) -> bool {
 }
 
 #[test]
-fn without_names_a_worker_finds_its_way_by_its_disk_and_not_without() {
+fn worker_reconnects_without_dns_only_if_its_disk_survives() {
     let counter = Counter::default();
     two(&counter).run(async |cluster| {
-        assert!(finds_its_way(&cluster, false).await, "the worker should use the address stored on its disk");
         assert!(
-            !finds_its_way(&cluster, true).await,
+            reconnects_without_dns(&cluster, false).await,
+            "the worker should use the address stored on its disk"
+        );
+        assert!(
+            !reconnects_without_dns(&cluster, true).await,
             "the worker should not reconnect without its disk and without DNS"
         );
     });
 }
 
 #[test]
-fn a_clock_that_jumps_shows_in_the_next_boot_and_disturbs_no_link() {
+fn clock_jump_affects_the_next_boot_but_not_links() {
     let counter = Counter::default();
     two(&counter).run(async |cluster| {
         cluster.formed().await;
@@ -201,7 +204,7 @@ fn a_clock_that_jumps_shows_in_the_next_boot_and_disturbs_no_link() {
         cluster.fault(Fault::ClockJump { node: "worker-1".to_owned(), ahead_ms }, MINUTE);
         cluster.sleep(20 * SECOND).await;
         assert_eq!(boot(&cluster), before);
-        assert!(ask(&cluster).await.is_ok());
+        assert!(request(&cluster).await.is_ok());
         cluster.during(crash(false), SECOND).await;
         cluster.formed().await;
         assert!(begin_ms(&boot(&cluster)) >= begin_ms(&before) + 3_600_000);
@@ -209,23 +212,23 @@ fn a_clock_that_jumps_shows_in_the_next_boot_and_disturbs_no_link() {
 }
 
 #[test]
-fn a_node_with_a_full_disk_works_on_and_starts_anew() {
+fn node_with_a_full_disk_keeps_working_and_restarts() {
     let counter = Counter::default();
     two(&counter).run(async |cluster| {
         cluster.formed().await;
         cluster.fault(Fault::DiskFull { node: "worker-1".to_owned() }, 20 * SECOND);
         cluster.sleep(5 * SECOND).await;
-        assert!(ask(&cluster).await.is_ok());
+        assert!(request(&cluster).await.is_ok());
         cluster.during(crash(false), SECOND).await;
         cluster.sleep(5 * SECOND).await;
         assert!(cluster.worker(1).is_some(), "the worker should derive its next generation from its clock");
         cluster.formed().await;
-        assert!(ask(&cluster).await.is_ok());
+        assert!(request(&cluster).await.is_ok());
     });
 }
 
 #[test]
-fn a_control_node_that_leaves_hands_its_workers_over() {
+fn control_node_hands_its_workers_over_on_graceful_shutdown() {
     let counter = Counter::default();
     let report = two(&counter).controls(2).workers(3).run_seed(1, async |cluster| {
         cluster.formed().await;

@@ -57,7 +57,7 @@ impl Race {
 struct Meeting(Arc<Mutex<bool>>);
 
 /// A discovery strategy whose results are partial, late, shuffled or missing.
-struct Rumours {
+struct FlakyDiscovery {
     /// The group of the control node that uses this strategy. `None` on a worker.
     group: Option<usize>,
     race: Race,
@@ -73,7 +73,7 @@ fn number(node: &str) -> usize {
     node.rsplit('-').next().unwrap().parse().unwrap()
 }
 
-impl Discover for Rumours {
+impl Discover for FlakyDiscovery {
     async fn find(&self, context: &DiscoverContext) -> Result<Candidates, DiscoverError> {
         let draw = |below: u64| context.entropy.bits64() % below;
         sleep(Duration::from_millis(draw(8_000))).await;
@@ -81,20 +81,20 @@ impl Discover for Rumours {
             return Err(DiscoverError::other("the discovery source is unavailable"));
         }
         let apart = self.race != Race::AtOnce && self.begin.elapsed() < APART;
-        let mut told: Vec<usize> =
+        let mut found: Vec<usize> =
             (1..=CONTROLS).filter(|number| !apart || group(*number) == self.group.unwrap_or(0)).collect();
-        for at in (1..told.len()).rev() {
-            told.swap(at, draw(at as u64 + 1) as usize);
+        for at in (1..found.len()).rev() {
+            found.swap(at, draw(at as u64 + 1) as usize);
         }
-        told.truncate(draw(CONTROLS as u64) as usize);
-        if self.group.is_some_and(|own| told.iter().any(|number| group(*number) != own)) {
+        found.truncate(draw(CONTROLS as u64) as usize);
+        if self.group.is_some_and(|own| found.iter().any(|number| group(*number) != own)) {
             *self.meeting.0.lock().unwrap() = true;
         }
         let candidate = |number: usize| {
             let socket = SocketAddr::from(([10, 0, 0, number as u8], 7_000));
             Candidate { address: socket.into(), socket }
         };
-        Ok(told.into_iter().map(candidate).collect())
+        Ok(found.into_iter().map(candidate).collect())
     }
 }
 
@@ -104,23 +104,23 @@ fn race(meetings: &Arc<Mutex<BTreeMap<u64, Meeting>>>) -> Sim {
         let meetings = meetings.clone();
         move |seed| meetings.lock().unwrap().entry(seed).or_default().clone()
     };
-    let rumours = move |node: &str, seed| Rumours {
+    let discovery = move |node: &str, seed| FlakyDiscovery {
         group: node.starts_with("control").then(|| group(number(node))),
         race: Race::of(seed),
         begin: Instant::now()
             - if Race::of(seed) == Race::OneGroupLater { start(node, seed) } else { Duration::ZERO },
         meeting: meeting(seed),
     };
-    let of_workers = rumours.clone();
+    let worker_discovery = discovery.clone();
     sim::cluster()
         .controls(CONTROLS)
         .workers(2)
         .strangers()
         .starts(start)
         .control(move |builder, seams| {
-            builder.discover(rumours(&seams.name, seams.seed)).expected_controls(Race::expected(seams.seed))
+            builder.discover(discovery(&seams.name, seams.seed)).expected_controls(Race::expected(seams.seed))
         })
-        .worker(move |builder, seams| builder.discover(of_workers(&seams.name, seams.seed)))
+        .worker(move |builder, seams| builder.discover(worker_discovery(&seams.name, seams.seed)))
 }
 
 fn start(node: &str, seed: u64) -> Duration {
@@ -147,8 +147,8 @@ fn run_races(seeds: u64, first: u64) {
         let meetings = meetings.clone();
         async move {
             // The groups have not met while any node is still alone.
-            let told = || meetings.lock().unwrap().values().any(|meeting| *meeting.0.lock().unwrap());
-            let met = || told() && seen(&cluster).iter().all(|seen| *seen > 1);
+            let discovered = || meetings.lock().unwrap().values().any(|meeting| *meeting.0.lock().unwrap());
+            let met = || discovered() && seen(&cluster).iter().all(|seen| *seen > 1);
             cluster.wait_for("the groups meet", Duration::from_secs(180), met).await;
             let one = || seen(&cluster).iter().all(|seen| *seen == CONTROLS);
             cluster.wait_for("the groups form one cluster", ONE_CLUSTER_WITHIN, one).await;
@@ -166,13 +166,13 @@ fn run_races(seeds: u64, first: u64) {
 }
 
 #[test]
-fn nodes_that_start_together_or_apart_become_one_cluster() {
+fn nodes_that_start_together_or_apart_form_one_cluster() {
     run_races(12, 1);
 }
 
 #[test]
 #[ignore = "a hundred races take minutes: run it with --release"]
-fn a_hundred_races_end_in_one_cluster() {
+fn hundred_races_end_in_one_cluster() {
     run_races(100, 1);
 }
 
@@ -194,7 +194,7 @@ fn three(last_comes_after: Option<Duration>) -> Sim {
 }
 
 #[test]
-fn a_cluster_waits_for_whom_it_expects_says_so_and_gives_up() {
+fn formation_reports_its_progress_and_gives_up_at_the_deadline() {
     three(None).run(|cluster| async move {
         let (one, two) = (cluster.control(1).unwrap(), cluster.control(2).unwrap());
         let seen = |formation: &Formation| match formation {
@@ -220,7 +220,7 @@ fn a_cluster_waits_for_whom_it_expects_says_so_and_gives_up() {
 }
 
 #[test]
-fn a_restart_waits_only_a_little_for_who_does_not_come_back() {
+fn restarted_nodes_wait_only_briefly_for_a_missing_peer() {
     three(Some(Duration::from_secs(2))).run(|cluster| async move {
         cluster.formed().await;
         for node in ["control-1", "control-2"] {
@@ -247,17 +247,17 @@ fn partitions(events: &Arc<Mutex<Vec<ClusterEvent>>>) -> (usize, usize) {
 }
 
 #[test]
-fn partitions_of_all_shapes_heal_again_and_again() {
+fn partitions_of_every_shape_heal_repeatedly() {
     sim::cluster().controls(CONTROLS).workers(3).probed().run(|cluster| async move {
         cluster.formed().await;
         let generations: Vec<_> =
             (1..=CONTROLS).map(|n| cluster.control(n).unwrap().boot().clone()).collect();
         let events: Vec<Arc<Mutex<Vec<ClusterEvent>>>> = (1..=CONTROLS).map(|_| Arc::default()).collect();
-        for (number, heard) in (1..=CONTROLS).zip(&events) {
-            let (mut reader, heard) = (cluster.control(number).unwrap().subscribe(), heard.clone());
+        for (number, received) in (1..=CONTROLS).zip(&events) {
+            let (mut reader, received) = (cluster.control(number).unwrap().subscribe(), received.clone());
             tokio::spawn(async move {
                 while let Some(event) = reader.next().await {
-                    heard.lock().unwrap().push(event);
+                    received.lock().unwrap().push(event);
                 }
             });
         }
@@ -291,8 +291,11 @@ fn partitions_of_all_shapes_heal_again_and_again() {
             let larger_side = events[0].lock().unwrap();
             let away = ["control-4", "control-5"].map(|name| NodeId::new(name).unwrap()).to_vec();
             let suspected = ClusterEvent::PartitionSuspected { away };
-            let told = larger_side.iter().filter(|event| **event == suspected);
-            assert!(told.count() > round, "the larger side should report the partition too: {larger_side:?}");
+            let reported = larger_side.iter().filter(|event| **event == suspected);
+            assert!(
+                reported.count() > round,
+                "the larger side should report the partition too: {larger_side:?}"
+            );
             let ended = larger_side.iter().filter(|event| **event == ClusterEvent::PartitionEnded);
             assert!(ended.count() > round, "the larger side should report the end of the partition");
         }

@@ -17,14 +17,14 @@ fn jobs_keep_their_tasks_while_workers_are_drained() {
 }
 
 #[test]
-fn a_success_is_final_and_a_bad_version_does_not_spread_while_workers_are_cut_off() {
+fn success_is_final_and_bad_version_does_not_spread_while_workers_are_cut_off() {
     let sim = sim::cluster().controls(1).workers(3).job_lifecycles();
     let report = sim.run_seed(1, async |cluster| cluster.sleep(110 * SECOND).await);
     assert!(report.is_good(), "{}", sim::explain(&report));
 }
 
 #[test]
-fn a_rolling_restart_costs_no_job_a_task() {
+fn jobs_keep_their_tasks_during_a_rolling_restart() {
     let leave = |node: &str| Fault::Leave { node: node.to_owned() };
     let crash = Fault::Crash { node: "control-1".to_owned(), silent: false, wipe: false };
     let faults = Faults::none()
@@ -39,7 +39,7 @@ fn a_rolling_restart_costs_no_job_a_task() {
 /// Both control nodes crash before the instance records are persisted. When the job is applied again, it
 /// adopts its running tasks.
 #[test]
-fn tasks_that_nobody_remembers_are_found() {
+fn tasks_without_persisted_records_are_adopted() {
     let crash = |number: u8| Fault::Crash { node: format!("control-{number}"), silent: false, wipe: false };
     let faults = Faults::none().episode(4_800 * SECOND / 1_000, 13 * SECOND, crash(2)).episode(
         8_700 * SECOND / 1_000,
@@ -68,7 +68,7 @@ impl JobClass for Idle {
 }
 
 #[test]
-fn what_was_accepted_while_no_disk_wrote_outlives_a_blackout() {
+fn change_accepted_while_disks_were_full_survives_a_blackout() {
     sim::cluster().controls(2).run(async |cluster| {
         cluster.formed().await;
         for control in ["control-1", "control-2"] {
@@ -88,7 +88,7 @@ fn what_was_accepted_while_no_disk_wrote_outlives_a_blackout() {
 
 /// The restarted node has also lost its disk, and all three clocks differ.
 #[test]
-fn a_control_node_that_starts_with_a_wrong_clock_knows_the_jobs_once_it_is_ready() {
+fn control_node_with_a_wrong_clock_knows_the_jobs_once_ready() {
     sim::cluster().controls(3).run(async |cluster| {
         cluster.formed().await;
         let name: JobName = "idle".parse().unwrap();
@@ -104,7 +104,7 @@ fn a_control_node_that_starts_with_a_wrong_clock_knows_the_jobs_once_it_is_ready
         let is_ready = || {
             let control = cluster.control(1);
             control
-                .is_some_and(|one| one.formation().borrow().is_formed() && one.knowledge().borrow().is_whole)
+                .is_some_and(|one| one.formation().borrow().is_formed() && one.sync_state().borrow().is_whole)
         };
         cluster.wait_for("control-1 is ready", 20 * SECOND, is_ready).await;
         assert!(

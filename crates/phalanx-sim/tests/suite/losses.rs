@@ -29,7 +29,7 @@ const WORK: Duration = Duration::from_secs(40);
 const MARGIN: Duration = Duration::from_secs(2);
 
 /// The retry timeout of callers that wait longer than the default.
-const LONG: Duration = Duration::from_secs(25);
+const LONG_RETRY_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// A job class whose requests, commands, transfers and tasks all take [`WORK`].
 struct Slow;
@@ -55,13 +55,13 @@ impl JobHandler<Slow> for Slow {
 
     async fn task(&self, cx: TaskContext<Slow>, (): ()) -> Result<(), String> {
         let mut work = std::pin::pin!(sleep(WORK));
-        let (mut replies, mut coming, mut going) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut replies, mut incoming, mut outgoing) = (Vec::new(), Vec::new(), Vec::new());
         loop {
             tokio::select! {
                 biased;
                 () = &mut work => break,
-                Some(transfer) = cx.transfer() => coming.push(transfer),
-                Some(transfer) = cx.outgoing() => going.push(transfer),
+                Some(transfer) = cx.transfer() => incoming.push(transfer),
+                Some(transfer) = cx.outgoing() => outgoing.push(transfer),
                 signal = cx.recv() => match signal {
                     Some(Signal::Command((), reply)) => replies.push(reply),
                     Some(_) => {}
@@ -72,10 +72,10 @@ impl JobHandler<Slow> for Slow {
         for reply in replies {
             reply.send(Ok(())).await;
         }
-        for mut transfer in coming {
+        for mut transfer in incoming {
             while transfer.next().await.is_some() {}
         }
-        for transfer in going {
+        for transfer in outgoing {
             // The transfer's reader may be gone.
             let _ = transfer.finish().await;
         }
@@ -85,39 +85,39 @@ impl JobHandler<Slow> for Slow {
 
 /// The kind of call that a caller waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Asks {
+enum CallKind {
     Request,
     Command,
     Output,
     /// Waits for a task's output with [`LONG_RETRY_TIMEOUT`].
-    PatientOutput,
+    OutputWithLongRetry,
     /// Waits for a task's output with a retry timeout of zero.
-    ImpatientOutput,
+    OutputWithoutRetry,
     Send,
     Fetch,
 }
 
-const ALL: [Asks; 7] = [
-    Asks::Request,
-    Asks::Command,
-    Asks::Output,
-    Asks::PatientOutput,
-    Asks::ImpatientOutput,
-    Asks::Send,
-    Asks::Fetch,
+const ALL: [CallKind; 7] = [
+    CallKind::Request,
+    CallKind::Command,
+    CallKind::Output,
+    CallKind::OutputWithLongRetry,
+    CallKind::OutputWithoutRetry,
+    CallKind::Send,
+    CallKind::Fetch,
 ];
 
-impl Asks {
-    fn patience(self) -> Duration {
+impl CallKind {
+    fn retry_timeout(self) -> Duration {
         match self {
-            Self::PatientOutput => LONG,
-            Self::ImpatientOutput => Duration::ZERO,
+            Self::OutputWithLongRetry => LONG_RETRY_TIMEOUT,
+            Self::OutputWithoutRetry => Duration::ZERO,
             _ => CallOptions::default().patience,
         }
     }
 
     fn is_output(self) -> bool {
-        matches!(self, Self::Output | Self::PatientOutput | Self::ImpatientOutput)
+        matches!(self, Self::Output | Self::OutputWithLongRetry | Self::OutputWithoutRetry)
     }
 
     fn is_transfer(self) -> bool {
@@ -125,55 +125,59 @@ impl Asks {
     }
 
     /// Makes the call and returns its result as text.
-    async fn ask(self, worker: WorkerHandle) -> String {
-        let patience = self.patience();
-        let worker = worker.with(CallOptions { deadline: 2 * WORK, patience, ..CallOptions::default() });
+    async fn call(self, worker: WorkerHandle) -> String {
+        let retry_timeout = self.retry_timeout();
+        let worker = worker.with(CallOptions {
+            deadline: 2 * WORK,
+            patience: retry_timeout,
+            ..CallOptions::default()
+        });
         if self == Self::Request {
-            return heard(worker.request::<Slow>(()).await);
+            return describe(worker.request::<Slow>(()).await);
         }
         let task = worker.start::<Slow>(()).await.unwrap();
         match self {
-            Self::Command => heard(task.command(()).await),
+            Self::Command => describe(task.command(()).await),
             Self::Send => {
                 let chunks = futures_util::stream::once(async {
                     sleep(WORK / 2).await;
                     Ok::<_, Infallible>(Bytes::from_static(b"late"))
                 });
-                heard(task.send(chunks).await)
+                describe(task.send(chunks).await)
             }
             Self::Fetch => match task.fetch("").await {
-                Ok(mut fetch) => heard(fetch.next().await.unwrap_or(Ok(Bytes::new()))),
-                Err(error) => heard(Err::<(), _>(error)),
+                Ok(mut fetch) => describe(fetch.next().await.unwrap_or(Ok(Bytes::new()))),
+                Err(error) => describe(Err::<(), _>(error)),
             },
-            _ => heard(task.output().await),
+            _ => describe(task.output().await),
         }
     }
 }
 
-fn heard<T, E: Debug>(end: Result<T, E>) -> String {
-    end.map_or_else(|error| format!("{error:?}"), |_| ANSWER.to_owned())
+fn describe<T, E: Debug>(end: Result<T, E>) -> String {
+    end.map_or_else(|error| format!("{error:?}"), |_| SUCCESS.to_owned())
 }
 
-const ANSWER: &str = "the answer";
-const AWAY: &str = "Unknown(NotConnected)";
+const SUCCESS: &str = "the answer";
+const NOT_CONNECTED: &str = "Unknown(NotConnected)";
 
 /// The result that one caller received, and the time at which it arrived.
-struct Heard {
-    asks: Asks,
-    way: &'static str,
-    what: String,
+struct Outcome {
+    kind: CallKind,
+    route: &'static str,
+    result: String,
     at: Duration,
 }
 
-impl Heard {
+impl Outcome {
     /// Asserts that the caller's result is the expected one, and that it arrived between `after` and `by`
     /// plus [`MARGIN`].
-    fn check(&self, what: &str, after: Duration, by: Duration) {
-        let Self { asks, way, at, .. } = self;
-        assert_eq!(self.what, what, "{asks:?} via {way} at {at:?}");
+    fn check(&self, expected: &str, after: Duration, by: Duration) {
+        let Self { kind, route, at, .. } = self;
+        assert_eq!(self.result, expected, "{kind:?} via {route} at {at:?}");
         assert!(
             (after..by + MARGIN).contains(at),
-            "{asks:?} via {way} returned at {at:?}, expected between {after:?} and {by:?}"
+            "{kind:?} via {route} returned at {at:?}, expected between {after:?} and {by:?}"
         );
     }
 }
@@ -181,7 +185,7 @@ impl Heard {
 /// Starts every kind of call to a worker on every route, injects a fault, and passes each caller's outcome to
 /// `check`. The time that `inject` returns, such as when the owner detected the loss, is passed to `check`
 /// too.
-fn hear(happens: &impl AsyncFn(&Cluster, &Control) -> Duration, check: impl Fn(&Heard, Duration)) {
+fn run_callers(inject: &impl AsyncFn(&Cluster, &Control) -> Duration, check: impl Fn(&Outcome, Duration)) {
     let sim = sim::cluster().controls(2).workers(1).worker(|builder, _| builder.job::<Slow>(Slow));
     sim.run(async |cluster| {
         cluster.formed().await;
@@ -195,31 +199,32 @@ fn hear(happens: &impl AsyncFn(&Cluster, &Control) -> Duration, check: impl Fn(&
             }
         };
         let gateway = gateway(&other);
-        let ways = [
+        let routes = [
             ("its owner", owner.worker(worker())),
             ("another control node", other.worker(worker())),
             ("a gateway", gateway.worker(worker())),
         ];
-        let callers = ways.iter().flat_map(|(way, handle)| ALL.map(|asks| (*way, handle.clone(), asks)));
+        let callers =
+            routes.iter().flat_map(|(route, handle)| ALL.map(|kind| (*route, handle.clone(), kind)));
         let callers: Vec<_> = callers
-            .map(|(way, handle, asks)| {
+            .map(|(route, handle, kind)| {
                 let cluster = cluster.clone();
                 tokio::spawn(async move {
-                    let what = asks.ask(handle).await;
-                    Heard { asks, way, what, at: cluster.elapsed() }
+                    let result = kind.call(handle).await;
+                    Outcome { kind, route, result, at: cluster.elapsed() }
                 })
             })
             .collect();
         cluster.sleep(3 * SECOND).await;
-        let known = happens(&cluster, &owner).await;
-        for heard in join_all(callers).await {
-            check(&heard.unwrap(), known);
+        let detected_at = inject(&cluster, &owner).await;
+        for outcome in join_all(callers).await {
+            check(&outcome.unwrap(), detected_at);
         }
     });
 }
 
 /// Waits until the owner reports the worker as disconnected, and returns the time at which it did.
-async fn missed(cluster: &Cluster, owner: &Control) -> Duration {
+async fn wait_for_disconnect(cluster: &Cluster, owner: &Control) -> Duration {
     loop {
         let workers = owner.workers().await;
         let is_missed = |status| matches!(status, NodeStatus::NotConnected | NodeStatus::Stopped);
@@ -240,7 +245,7 @@ fn cut() -> Fault {
 }
 
 #[test]
-fn a_worker_that_is_killed() {
+fn callers_fail_when_their_worker_is_killed() {
     let killed = async |cluster: &Cluster, owner: &Control| {
         for number in [1, 2] {
             // An operator cannot evict a live worker. The refused eviction must not affect callers that learn
@@ -248,65 +253,71 @@ fn a_worker_that_is_killed() {
             assert_eq!(cluster.control(number).unwrap().forget(worker()).await, Forgotten::Connected);
         }
         cluster.fault(crash(), 100 * SECOND);
-        missed(cluster, owner).await
+        wait_for_disconnect(cluster, owner).await
     };
-    hear(&killed, |heard, known| match heard.asks {
-        asks if asks.is_output() => {
-            heard.check(AWAY, known + asks.patience() - SECOND / 10, known + asks.patience())
-        }
-        asks if asks.is_transfer() => heard.check("LinkLost", Duration::ZERO, known),
-        _ => heard.check(AWAY, Duration::ZERO, known),
+    run_callers(&killed, |outcome, detected_at| match outcome.kind {
+        kind if kind.is_output() => outcome.check(
+            NOT_CONNECTED,
+            detected_at + kind.retry_timeout() - SECOND / 10,
+            detected_at + kind.retry_timeout(),
+        ),
+        kind if kind.is_transfer() => outcome.check("LinkLost", Duration::ZERO, detected_at),
+        _ => outcome.check(NOT_CONNECTED, Duration::ZERO, detected_at),
     });
 }
 
 #[test]
-fn a_worker_that_is_killed_and_given_up() {
-    let given_up = async |cluster: &Cluster, owner: &Control| {
+fn tasks_are_lost_when_their_killed_worker_is_evicted() {
+    let evicted = async |cluster: &Cluster, owner: &Control| {
         cluster.fault(crash(), 100 * SECOND);
-        missed(cluster, owner).await;
+        wait_for_disconnect(cluster, owner).await;
         cluster.sleep(SECOND).await;
         assert_eq!(owner.forget(worker()).await, Forgotten::Dropped);
         cluster.elapsed()
     };
-    hear(&given_up, |heard, known| match heard.asks {
-        Asks::Output | Asks::PatientOutput => heard.check("Lost", known - SECOND / 10, known),
-        asks if asks.is_transfer() => heard.check("LinkLost", Duration::ZERO, known),
-        _ => heard.check(AWAY, Duration::ZERO, known),
+    run_callers(&evicted, |outcome, detected_at| match outcome.kind {
+        CallKind::Output | CallKind::OutputWithLongRetry => {
+            outcome.check("Lost", detected_at - SECOND / 10, detected_at)
+        }
+        kind if kind.is_transfer() => outcome.check("LinkLost", Duration::ZERO, detected_at),
+        _ => outcome.check(NOT_CONNECTED, Duration::ZERO, detected_at),
     });
 }
 
 #[test]
-fn a_worker_that_is_cut_off_for_a_moment() {
+fn calls_survive_a_brief_network_cut() {
     let cut_off = async |cluster: &Cluster, _: &Control| {
         cluster.during(cut(), 5 * SECOND).await;
         cluster.elapsed()
     };
-    hear(&cut_off, |heard, known| heard.check(ANSWER, known, known + WORK));
+    run_callers(&cut_off, |outcome, detected_at| outcome.check(SUCCESS, detected_at, detected_at + WORK));
 }
 
 #[test]
-fn a_worker_whose_link_is_lost_and_comes_back() {
+fn calls_resume_when_a_lost_link_comes_back() {
     let cut_off = async |cluster: &Cluster, owner: &Control| {
         cluster.fault(cut(), 13 * SECOND);
-        missed(cluster, owner).await
+        wait_for_disconnect(cluster, owner).await
     };
-    hear(&cut_off, |heard, known| match heard.asks {
-        Asks::ImpatientOutput => heard.check("Unknown(LinkLost)", Duration::ZERO, known),
-        asks if asks.is_transfer() => heard.check("LinkLost", Duration::ZERO, known),
-        _ => heard.check(ANSWER, known, known + WORK),
+    run_callers(&cut_off, |outcome, detected_at| match outcome.kind {
+        CallKind::OutputWithoutRetry => outcome.check("Unknown(LinkLost)", Duration::ZERO, detected_at),
+        kind if kind.is_transfer() => outcome.check("LinkLost", Duration::ZERO, detected_at),
+        _ => outcome.check(SUCCESS, detected_at, detected_at + WORK),
     });
 }
 
 #[test]
-fn a_worker_that_starts_again() {
+fn tasks_are_lost_when_their_worker_restarts() {
     let started_again = async |cluster: &Cluster, owner: &Control| {
         cluster.fault(crash(), 5 * SECOND);
-        missed(cluster, owner).await
+        wait_for_disconnect(cluster, owner).await
     };
-    hear(&started_again, |heard, known| match heard.asks {
-        Asks::Output | Asks::PatientOutput => heard.check("Lost", known, known + 5 * SECOND),
-        asks if asks.is_transfer() => heard.check("LinkLost", Duration::ZERO, known),
-        _ => heard.check(AWAY, Duration::ZERO, known),
+    run_callers(&started_again, |outcome, detected_at| match outcome.kind {
+        CallKind::Output | CallKind::OutputWithLongRetry => {
+            outcome.check("Lost", detected_at, detected_at + 5 * SECOND)
+        }
+        kind if kind.is_transfer() => outcome.check("LinkLost", Duration::ZERO, detected_at),
+        _ => outcome.check(NOT_CONNECTED, Duration::ZERO, detected_at),
     });
 }
 
@@ -354,19 +365,20 @@ impl Carrier for Memory {
 
     fn open(&self, _: Lane) -> BoxFuture<'static, Result<Stream, CarrierLost>> {
         let ((to, from), (back, answers)) = (mpsc::channel(8), mpsc::channel(8));
-        let theirs = Stream { sink: Box::new(Frames(Some(back))), source: Box::new(Came(from)) };
+        let theirs =
+            Stream { sink: Box::new(FrameSender(Some(back))), source: Box::new(FrameReceiver(from)) };
         let control = self.0.clone();
         drop(tokio::spawn(async move { control.serve_gateway(theirs).await }));
-        let ours = Stream { sink: Box::new(Frames(Some(to))), source: Box::new(Came(answers)) };
+        let ours = Stream { sink: Box::new(FrameSender(Some(to))), source: Box::new(FrameReceiver(answers)) };
         Box::pin(std::future::ready(Ok(ours)))
     }
 
     fn close(&self, _: &str) {}
 }
 
-struct Frames(Option<mpsc::Sender<Frame>>);
+struct FrameSender(Option<mpsc::Sender<Frame>>);
 
-impl FrameSink for Frames {
+impl FrameSink for FrameSender {
     fn send<'a>(&'a mut self, frames: &'a [Frame]) -> BoxFuture<'a, Result<(), CarrierLost>> {
         Box::pin(async move {
             let sender = self.0.as_ref().ok_or(CarrierLost)?;
@@ -382,9 +394,9 @@ impl FrameSink for Frames {
     }
 }
 
-struct Came(mpsc::Receiver<Frame>);
+struct FrameReceiver(mpsc::Receiver<Frame>);
 
-impl FrameSource for Came {
+impl FrameSource for FrameReceiver {
     fn next(&mut self) -> BoxFuture<'_, Result<Option<Frame>, CarrierLost>> {
         Box::pin(async move { Ok(self.0.recv().await) })
     }

@@ -28,7 +28,7 @@ fn other_process() {
     println!("\nhash {}", hash_of(seed.parse().unwrap()));
 }
 
-fn hash_elsewhere(seed: u64) -> String {
+fn hash_in_child_process(seed: u64) -> String {
     let child = Command::new(std::env::current_exe().unwrap())
         .args(["one_seed::other_process", "--exact", "--nocapture"])
         .env(RUN_THIS, seed.to_string())
@@ -40,14 +40,14 @@ fn hash_elsewhere(seed: u64) -> String {
 }
 
 #[test]
-fn one_seed_makes_one_run_in_two_processes() {
-    let first = [1, 2].map(hash_elsewhere);
+fn seed_gives_the_same_run_in_two_processes() {
+    let first = [1, 2].map(hash_in_child_process);
     assert_ne!(first[0], first[1], "different seeds should give different runs");
-    assert_eq!(first, [1, 2].map(hash_elsewhere));
+    assert_eq!(first, [1, 2].map(hash_in_child_process));
 }
 
 #[test]
-fn one_seed_makes_one_run_again_in_one_process() {
+fn seed_gives_the_same_run_twice_in_one_process() {
     // State that the first run leaves in the process must not affect the second.
     assert_eq!(hash_of(1), hash_of(1));
 }

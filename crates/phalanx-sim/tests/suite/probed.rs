@@ -9,7 +9,7 @@ fn three_and_three() -> sim::Sim {
 }
 
 #[test]
-fn a_good_day() {
+fn properties_hold_without_faults() {
     let report = three_and_three().run_seed(1, async |cluster| {
         cluster.formed().await;
         cluster.sleep(Duration::from_secs(20)).await;
@@ -19,7 +19,7 @@ fn a_good_day() {
 }
 
 #[test]
-fn every_class_of_fault() {
+fn properties_hold_under_every_fault_class() {
     let time = Duration::from_secs(40);
     let faults = sim::Faults::all().episodes_per_minute(26.0);
     let report = three_and_three().fault_time(time).faults(faults).run_seed(1, async |cluster| {

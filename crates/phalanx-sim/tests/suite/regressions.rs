@@ -38,16 +38,16 @@ impl JobHandler<Clock> for Ticking {
 }
 
 /// A slow event handler that stores the last number as its state.
-struct Reading {
-    pause: Duration,
+struct SlowHandler {
+    delay: Duration,
     ended_after: std::sync::Arc<std::sync::Mutex<Vec<u64>>>,
 }
 
-impl EventHandler<Clock> for Reading {
+impl EventHandler<Clock> for SlowHandler {
     type State = u64;
 
     async fn event(&self, _: &EventContext, last: &mut u64, tick: u64) {
-        tokio::time::sleep(self.pause).await;
+        tokio::time::sleep(self.delay).await;
         *last = tick;
     }
 
@@ -67,7 +67,7 @@ fn crash(wipe: bool) -> Fault {
 /// A worker that loses its disk while its clock is behind restarts with a lower generation. The control nodes
 /// must not refuse it forever.
 #[test]
-fn a_worker_that_lost_its_disk_and_whose_clock_is_behind_comes_back() {
+fn worker_rejoins_after_losing_its_disk_with_its_clock_behind() {
     sim::cluster().controls(2).workers(1).run(async |cluster| {
         cluster.formed().await;
         let behind = Fault::ClockJump { node: "worker-1".to_owned(), ahead_ms: -3_600_000 };
@@ -81,7 +81,7 @@ fn a_worker_that_lost_its_disk_and_whose_clock_is_behind_comes_back() {
 /// A caller that waits for a task on a lost worker must back off until its retry timeout expires. Retrying
 /// without a delay would loop forever, because simulated time would not advance.
 #[test]
-fn whoever_waits_for_a_task_whose_worker_is_gone_is_told() {
+fn waiting_for_a_task_on_a_lost_worker_ends() {
     // With one control node nothing is forwarded, so a retry takes no simulated time.
     let sim = sim::cluster().workers(1).worker(|builder, _| builder.job::<Clock>(Ticking));
     sim.run(async |cluster| {
@@ -100,13 +100,13 @@ fn whoever_waits_for_a_task_whose_worker_is_gone_is_told() {
 /// An event handler that is processing an event when the worker restarts must keep its state for the end of
 /// the task.
 #[test]
-fn a_handler_with_an_event_in_hand_keeps_its_state_until_the_end() {
+fn busy_event_handler_keeps_its_state_when_the_worker_restarts() {
     let ended_after = std::sync::Arc::<std::sync::Mutex<Vec<u64>>>::default();
     let seen = ended_after.clone();
     let sim = sim::cluster().workers(1).worker(|builder, _| builder.job::<Clock>(Ticking)).control(
         move |builder, _| {
             let ended_after = ended_after.clone();
-            builder.events::<Clock>(Reading { pause: 5 * SECOND, ended_after })
+            builder.events::<Clock>(SlowHandler { delay: 5 * SECOND, ended_after })
         },
     );
     sim.run(async |cluster| {

@@ -142,7 +142,7 @@ fn jobs_are_supervised_across_a_broken_link() {
 }
 
 #[test]
-fn a_call_does_not_wait_for_its_deadline_when_the_relay_loses_the_target() {
+fn call_does_not_wait_for_its_deadline_when_the_relay_loses_the_target() {
     three_controls(&Starts::default()).run(async |cluster| {
         let [host, caller, relay] = roles(&cluster).await;
         cluster.fault(cut(&host, &caller), 2 * DETECTION);
@@ -159,7 +159,7 @@ fn a_call_does_not_wait_for_its_deadline_when_the_relay_loses_the_target() {
 
 /// An earlier version closes a link on which it receives a relay header.
 #[test]
-fn an_earlier_version_is_sent_no_relayed_stream() {
+fn earlier_version_is_sent_no_relayed_stream() {
     for old in ["control-2", "control-3"] {
         let sim = sim::cluster().controls(3).seeds(1);
         let sim =

@@ -9,7 +9,7 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// Runs the topic workload on three control nodes under the given faults, and asserts that all properties
 /// hold.
-fn talks_well(faults: Faults) {
+fn assert_topics_work(faults: Faults) {
     let sim = sim::cluster().controls(3).topics().fault_time(40 * SECOND).faults(faults);
     let report = sim.run_seed(1, async |cluster| {
         cluster.sleep(40 * SECOND).await;
@@ -20,19 +20,19 @@ fn talks_well(faults: Faults) {
 }
 
 #[test]
-fn messages_come_once_and_in_order_under_every_class_of_fault() {
-    talks_well(Faults::all().episodes_per_minute(26.0));
+fn messages_arrive_once_and_in_order_under_every_fault_class() {
+    assert_topics_work(Faults::all().episodes_per_minute(26.0));
 }
 
 /// The other control nodes declare the isolated one dead. Messages exchanged before the partition must not be
 /// delivered again.
 #[test]
-fn a_control_node_that_was_given_up_gets_nothing_twice() {
+fn evicted_control_node_receives_no_message_twice() {
     let cut = Fault::Network {
         effect: sim::Effect::Cut,
         from: vec!["control-1".to_owned()],
         to: vec!["control-2".to_owned(), "control-3".to_owned()],
         both_ways: true,
     };
-    talks_well(Faults::none().episode(5 * SECOND, 50 * SECOND, cut));
+    assert_topics_work(Faults::none().episode(5 * SECOND, 50 * SECOND, cut));
 }

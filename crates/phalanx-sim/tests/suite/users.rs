@@ -105,7 +105,7 @@ fn bank_of(bank: &Bank) -> Sim {
 }
 
 /// Credits one new account after another until the faults end. Returns the number of confirmed credits.
-async fn bank_all_day(cluster: &Cluster, bank: &Bank) -> usize {
+async fn credit_accounts(cluster: &Cluster, bank: &Bank) -> usize {
     let mut answered = 0;
     for account in 0.. {
         if cluster.elapsed() >= FAULT_TIME {
@@ -128,27 +128,27 @@ async fn bank_all_day(cluster: &Cluster, bank: &Bank) -> usize {
     answered
 }
 
-fn is_balanced(bank: &Bank) {
+fn assert_credited_at_most_once(bank: &Bank) {
     let twice: Vec<u64> =
         bank.0.lock().unwrap().credits.iter().filter(|(_, n)| **n > 1).map(|(a, _)| *a).collect();
     assert_eq!(twice, [0; 0], "these accounts were credited more than once");
 }
 
 #[test]
-fn no_account_is_credited_twice_whatever_goes_wrong() {
+fn no_account_is_credited_twice_under_faults() {
     let bank = Bank::default();
     let faults = Faults::all().episodes_per_minute(8.0);
     bank_of(&bank).seeds(3).faults(faults).run(async |cluster| {
         // Reset the vault, which all seeds share.
         *bank.0.lock().unwrap() = Vault::default();
-        let answered = bank_all_day(&cluster, &bank).await;
+        let answered = credit_accounts(&cluster, &bank).await;
         assert!(answered > 10, "only {answered} calls succeeded");
-        is_balanced(&bank);
+        assert_credited_at_most_once(&bank);
     });
 }
 
 #[test]
-fn notes_are_counted_to_the_last_one_while_control_nodes_come_and_go() {
+fn every_event_is_counted_while_control_nodes_restart() {
     let bank = Bank::default();
     // Only control nodes leave, because a worker's tasks would end with it.
     let leaves = |begin, number| {

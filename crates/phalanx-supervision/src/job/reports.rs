@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use phalanx_base::{Generation, NodeId, planted};
 
 use crate::end::{End, EndKind, StartFailure, StartFailureKind};
-use crate::instance::{Change, Instance, Moment};
+use crate::instance::{Change, Context, Instance};
 use crate::job::Job;
 use crate::name::{Attempt, InstanceName, Tag};
 use crate::node::Found;
@@ -16,7 +16,7 @@ use crate::spec::JobSpec;
 use crate::state::InstanceState;
 
 /// How long to wait before stopping an unrecorded attempt that is later than the running one.
-const LATER_GRACE: Duration = Duration::from_secs(10);
+const LATER_ATTEMPT_GRACE: Duration = Duration::from_secs(10);
 
 impl Job {
     /// Handles a worker's response to a start request.
@@ -24,42 +24,44 @@ impl Job {
         &mut self,
         tag: &Tag,
         node: &NodeId,
-        answer: Result<TaskName, StartFailure>,
+        response: Result<TaskName, StartFailure>,
         nodes: &Nodes,
-        moment: &mut Moment<'_>,
+        context: &mut Context<'_>,
     ) {
         let Some(instance) = self.instances.get_mut(&tag.instance) else { return };
-        let is_present = instance.record.attempt == tag.attempt
+        let is_current = instance.record.attempt == tag.attempt
             && instance.node() == Some(node)
             && instance.state().is_live();
-        if !is_present {
-            return self.handle_started_late(tag, node, answer, nodes, moment.now);
+        if !is_current {
+            return self.handle_started_late(tag, node, response, nodes, context.now);
         }
         let is_starting = instance.state() == InstanceState::Starting;
-        match answer {
+        match response {
             Ok(task) => {
                 let Some(place) = &mut instance.record.place else { return };
                 place.task = Some(task);
                 let is_connected = nodes.is_connected(&place.node, place.generation);
                 instance.touch();
                 if is_starting || is_connected {
-                    instance.go(InstanceState::Running, "the task started on its worker", moment);
+                    instance.transition(InstanceState::Running, "the task started on its worker", context);
                 }
             }
             Err(StartFailure { kind: StartFailureKind::InDoubt, reason }) => {
                 if is_starting {
-                    instance.doubt(moment, &reason);
+                    instance.mark_unknown(context, &reason);
                 }
             }
             Err(StartFailure { kind, reason })
                 if is_starting || instance.state() == InstanceState::Unknown =>
             {
                 match kind {
-                    StartFailureKind::Superseded => instance.may_be_behind(&reason, moment),
-                    _ if instance.room_from.is_none() && instance.may_have_begun(moment.now) => {
-                        instance.doubt(moment, &reason)
+                    StartFailureKind::Superseded => instance.mark_superseded(&reason, context),
+                    _ if instance.capacity_retry_from.is_none()
+                        && instance.may_have_inherited_start(context.now) =>
+                    {
+                        instance.mark_unknown(context, &reason)
                     }
-                    _ => instance.refuse(&reason, &self.spec, moment),
+                    _ => instance.refuse(&reason, &self.spec, context),
                 }
             }
             Err(_) => {}
@@ -72,24 +74,29 @@ impl Job {
         &mut self,
         tag: &Tag,
         node: &NodeId,
-        answer: Result<TaskName, StartFailure>,
+        response: Result<TaskName, StartFailure>,
         nodes: &Nodes,
         now: Instant,
     ) {
         let Some(instance) = self.instances.get_mut(&tag.instance) else { return };
-        match answer {
+        match response {
             Ok(task) => {
-                let stray = (tag.instance.clone(), tag.attempt, node.clone());
-                self.strays.add(now, stray, task, nodes.listings());
+                let orphan = (tag.instance.clone(), tag.attempt, node.clone());
+                self.orphans.add(now, orphan, task, nodes.listings());
             }
             Err(StartFailure { kind: StartFailureKind::InDoubt, .. }) => {
-                self.sought.insert(node.clone());
+                self.workers_to_list.insert(node.clone());
             }
             Err(_) => {
-                let is_it = |ended: &&mut EndedAttempt| {
+                let is_same_attempt = |ended: &&mut EndedAttempt| {
                     ended.attempt == tag.attempt && ended.node.as_ref() == Some(node)
                 };
-                instance.record.ended.iter_mut().filter(is_it).for_each(|ended| ended.may_run = false);
+                instance
+                    .record
+                    .ended
+                    .iter_mut()
+                    .filter(is_same_attempt)
+                    .for_each(|ended| ended.may_run = false);
             }
         }
     }
@@ -101,32 +108,32 @@ impl Job {
         node: &NodeId,
         end: End,
         nodes: &Nodes,
-        moment: &mut Moment<'_>,
+        context: &mut Context<'_>,
     ) {
-        let stray = self.strays.remove(&(tag.instance.clone(), tag.attempt, node.clone()));
+        let orphan = self.orphans.remove(&(tag.instance.clone(), tag.attempt, node.clone()));
         let Some(instance) = self.instances.get_mut(&tag.instance) else { return };
         let aside = instance.record.set_aside();
         let was_aside =
             aside.is_some_and(|aside| aside.attempt == tag.attempt && aside.node.as_ref() == Some(node));
-        instance.settle(node, |attempt| attempt != tag.attempt);
+        instance.confirm_ended(node, |attempt| attempt != tag.attempt);
         if was_aside {
-            let was_told = stray.is_none_or(|stray| stray.is_told);
-            return self.handle_aside_ended(tag, node, &end, was_told, nodes, moment);
+            let was_stop_sent = orphan.is_none_or(|orphan| orphan.is_stop_sent);
+            return self.handle_aside_ended(tag, node, &end, was_stop_sent, nodes, context);
         }
         if instance.record.attempt == tag.attempt && instance.node() == Some(node) {
             match instance.state() {
                 InstanceState::Stopping => {
                     let state = if end.kind == EndKind::Lost { InstanceState::Killed } else { end.state() };
-                    instance.end_as_asked(state, &end.reason, moment);
+                    instance.end_as_requested(state, &end.reason, context);
                 }
                 state
                     if state.is_live()
                         && matches!(end.kind, EndKind::Killed | EndKind::Lost)
                         && !planted!("stop-is-an-end") =>
                 {
-                    instance.interrupt(end, &self.spec, moment);
+                    instance.interrupt(end, &self.spec, context);
                 }
-                state if state.is_live() => instance.end(end, &self.spec, moment),
+                state if state.is_live() => instance.end(end, &self.spec, context),
                 _ => {}
             }
         }
@@ -140,7 +147,7 @@ impl Job {
         generation: Generation,
         found: Found,
         nodes: &Nodes,
-        moment: &mut Moment<'_>,
+        context: &mut Context<'_>,
     ) {
         let Found { tag, task, end } = found;
         if let Some(end) = end {
@@ -151,11 +158,11 @@ impl Job {
             if let Some(place) = place.filter(|_| !task.0.is_empty()) {
                 place.task.get_or_insert(task);
             }
-            return self.handle_ended(&tag, node, end, nodes, moment);
+            return self.handle_ended(&tag, node, end, nodes, context);
         }
         let Some(instance) = self.instances.get_mut(&tag.instance) else {
-            let stray = (tag.instance, tag.attempt, node.clone());
-            return self.strays.add(moment.now, stray, task, nodes.listings());
+            let orphan = (tag.instance, tag.attempt, node.clone());
+            return self.orphans.add(context.now, orphan, task, nodes.listings());
         };
         let record = &instance.record;
         // Do not abandon a running attempt on another worker's report alone. A supervisor that started a
@@ -165,38 +172,38 @@ impl Job {
                 place.node != *node && nodes.is_connected(&place.node, place.generation)
             });
         let is_newer = !runs_elsewhere
-            && tag.attempt <= Attempt::BELIEVED_MAX
+            && tag.attempt <= Attempt::TRUSTED_MAX
             && (tag.attempt > record.attempt
                 || tag.attempt == record.attempt && record.state == InstanceState::Pending);
-        let is_present = tag.attempt == record.attempt && record.state.is_live();
+        let is_current = tag.attempt == record.attempt && record.state.is_live();
         let place = Place { node: node.clone(), generation, task: Some(task.clone()) };
         if is_newer {
-            self.handle_newer(&tag, place, nodes, moment);
-        } else if is_present && instance.node() == Some(node) {
+            self.handle_newer(&tag, place, nodes, context);
+        } else if is_current && instance.node() == Some(node) {
             if instance.record.place.as_ref() != Some(&place) {
                 instance.record.place = Some(place);
                 instance.touch();
             }
-            instance.doubt = None;
+            instance.unresolved_since_listing = None;
             instance.is_start_sent = true;
             if instance.is_behind {
                 // The task was started earlier and its version is unknown, so a rolling update replaces it
                 // with the current one.
                 instance.record.task_version = 0;
             }
-            instance.go(InstanceState::Running, "the task was found on its worker", moment);
+            instance.transition(InstanceState::Running, "the task was found on its worker", context);
         } else {
             // The record of a later attempt may still be in flight.
             let stop_at =
-                moment.now + if tag.attempt > record.attempt { LATER_GRACE } else { Duration::ZERO };
-            let stray = (tag.instance, tag.attempt, node.clone());
-            self.strays.add(stop_at, stray, task, nodes.listings());
+                context.now + if tag.attempt > record.attempt { LATER_ATTEMPT_GRACE } else { Duration::ZERO };
+            let orphan = (tag.instance, tag.attempt, node.clone());
+            self.orphans.add(stop_at, orphan, task, nodes.listings());
         }
     }
 
     /// Adopts an attempt that another control node started and that no local record contains.
-    fn handle_newer(&mut self, tag: &Tag, place: Place, nodes: &Nodes, moment: &mut Moment<'_>) {
-        self.abandon(&tag.instance, nodes, moment.now);
+    fn handle_newer(&mut self, tag: &Tag, place: Place, nodes: &Nodes, context: &mut Context<'_>) {
+        self.abandon(&tag.instance, nodes, context.now);
         let Some(instance) = self.instances.get_mut(&tag.instance) else { return };
         // If the attempt has replaced an outdated one, it may be of the new version, so it holds a slot of the update.
         let may_be_updated = instance.record.task_version > 0 && instance.is_outdated(&self.spec);
@@ -206,10 +213,10 @@ impl Job {
             place: Some(place),
             ..instance.record.clone()
         };
-        (instance.change, instance.is_proven) = (may_be_updated.then_some(Change::Update), false);
+        (instance.change, instance.is_verified) = (may_be_updated.then_some(Change::Update), false);
         instance.is_start_sent = true;
-        instance.go(InstanceState::Starting, "another supervisor started it", moment);
-        instance.go(InstanceState::Running, "the task was found on its worker", moment);
+        instance.transition(InstanceState::Starting, "another supervisor started it", context);
+        instance.transition(InstanceState::Running, "the task was found on its worker", context);
     }
 
     /// Handles the end of a complete task listing. An attempt that was unresolved before the listing and is
@@ -219,14 +226,14 @@ impl Job {
         node: &NodeId,
         generation: Generation,
         listing: u64,
-        moment: &mut Moment<'_>,
+        context: &mut Context<'_>,
     ) -> bool {
-        let mut is_changed = self.strays.handle_listed(node, listing);
+        let mut is_changed = self.orphans.handle_listed(node, listing);
         for (name, instance) in &mut self.instances {
-            is_changed |=
-                instance.settle(node, |attempt| self.strays.contains(&(name.clone(), attempt, node.clone())));
-            let is_absent =
-                instance.node() == Some(node) && instance.doubt.is_some_and(|doubt| listing > doubt);
+            is_changed |= instance
+                .confirm_ended(node, |attempt| self.orphans.contains(&(name.clone(), attempt, node.clone())));
+            let is_absent = instance.node() == Some(node)
+                && instance.unresolved_since_listing.is_some_and(|since| listing > since);
             if !is_absent {
                 continue;
             }
@@ -235,33 +242,33 @@ impl Job {
                 instance.record.place.as_ref().is_some_and(|place| place.generation == generation);
             match instance.state() {
                 InstanceState::Stopping => {
-                    instance.end_as_asked(
+                    instance.end_as_requested(
                         InstanceState::Killed,
                         "its worker no longer knows the task",
-                        moment,
+                        context,
                     );
                 }
-                InstanceState::Unknown if instance.is_behind => instance.fall_behind(&self.spec, moment),
+                InstanceState::Unknown if instance.is_behind => instance.end_superseded(&self.spec, context),
                 InstanceState::Unknown if !is_same_boot => {
-                    instance.lose(false, "its worker restarted", moment);
+                    instance.lose(false, "its worker restarted", context);
                 }
                 InstanceState::Unknown if !instance.has_task() => {
                     let may_run_twice = self.spec.restart.when == RestartWhen::Always;
-                    if may_run_twice || !instance.await_inherited_start(moment.now) {
-                        instance.miss_start(&self.spec, moment);
+                    if may_run_twice || !instance.await_inherited_start(context.now) {
+                        instance.miss_start(&self.spec, context);
                     }
                 }
                 InstanceState::Unknown if matches!(self.spec.on_lost, LostPolicy::StopAfter(_)) => {
                     instance.lose(
                         false,
                         "its worker lost contact with the cluster and stopped the task",
-                        moment,
+                        context,
                     );
                 }
                 InstanceState::Unknown => {
                     let reason =
                         "its worker does not know the task, and no exit status was reported".to_owned();
-                    instance.end(End { reason, ..End::new(EndKind::Lost) }, &self.spec, moment);
+                    instance.end(End { reason, ..End::new(EndKind::Lost) }, &self.spec, context);
                 }
                 _ => {}
             }
@@ -270,24 +277,24 @@ impl Job {
     }
 
     /// Ends the attempts on a worker that left gracefully.
-    pub(crate) fn handle_node_left(&mut self, node: &NodeId, moment: &mut Moment<'_>) {
+    pub(crate) fn handle_node_left(&mut self, node: &NodeId, context: &mut Context<'_>) {
         let reason = "its worker has stopped";
         self.clear(node, |instance, spec| match instance.state() {
-            InstanceState::Stopping => instance.end_as_asked(InstanceState::Killed, reason, moment),
+            InstanceState::Stopping => instance.end_as_requested(InstanceState::Killed, reason, context),
             // The task may have finished before its worker stopped.
             _ if spec.restart.when == RestartWhen::Never => {
-                instance.lose(false, "its worker stopped before it reported the task's outcome", moment);
+                instance.lose(false, "its worker stopped before it reported the task's outcome", context);
             }
             _ => {
                 let end = End { reason: reason.to_owned(), ..End::new(EndKind::Killed) };
-                instance.interrupt(end, spec, moment);
+                instance.interrupt(end, spec, context);
             }
         });
     }
 
     /// Ends the attempts on a worker that was removed permanently.
-    pub(crate) fn handle_node_removed(&mut self, node: &NodeId, moment: &mut Moment<'_>) {
-        self.clear(node, |instance, _| instance.lose(false, "its worker was removed", moment));
+    pub(crate) fn handle_node_removed(&mut self, node: &NodeId, context: &mut Context<'_>) {
+        self.clear(node, |instance, _| instance.lose(false, "its worker was removed", context));
         // Clearing the version makes the result non-final, so that the per-node instance's record is deleted.
         if let Some(instance) = self.instances.get_mut(&InstanceName::Node(node.clone())) {
             instance.set_task_version(0);
@@ -297,10 +304,10 @@ impl Job {
     /// Calls `end` for each live attempt on `node`, where nothing is running any more, and drops the orphans
     /// there.
     fn clear(&mut self, node: &NodeId, mut end: impl FnMut(&mut Instance, &JobSpec)) {
-        self.strays.retain_not_at(node);
-        self.sought.remove(node);
+        self.orphans.remove_on_node(node);
+        self.workers_to_list.remove(node);
         for instance in self.instances.values_mut() {
-            instance.settle(node, |_| false);
+            instance.confirm_ended(node, |_| false);
             if instance.node() == Some(node) && instance.state().is_live() {
                 end(instance, &self.spec);
             }

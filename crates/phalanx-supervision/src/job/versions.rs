@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use crate::instance::{Change, Instance};
 use crate::job::Job;
 use crate::job_record::{JobRecord, TaskIdentity, UpdateState};
-use crate::placing::Placing;
+use crate::placement::PlacementRules;
 use crate::rollout::Rollout;
 use crate::spec::JobSpec;
 use crate::state::InstanceState;
@@ -14,12 +14,12 @@ use crate::state::InstanceState;
 #[derive(Debug)]
 pub(crate) struct Stable {
     pub(crate) spec: JobSpec,
-    placing: Placing,
+    placement: PlacementRules,
 }
 
 impl Stable {
     fn new(spec: JobSpec) -> Self {
-        Self { placing: Placing::new(&spec), spec }
+        Self { placement: PlacementRules::new(&spec), spec }
     }
 }
 
@@ -31,7 +31,7 @@ impl Instance {
     /// Sets the instance's task version and resets its health and failure counts. Version 0 means none or
     /// unknown: the next start uses the current version.
     pub(crate) fn set_task_version(&mut self, version: u64) {
-        (self.record.task_version, self.is_proven) = (version, false);
+        (self.record.task_version, self.is_verified) = (version, false);
         self.reset_failures();
         self.touch();
     }
@@ -41,11 +41,11 @@ impl Job {
     /// Applies a new spec. Any change resumes a paused update.
     pub(crate) fn change(&mut self, spec: JobSpec, now: Instant) {
         let previous = std::mem::replace(&mut self.spec, spec);
-        let ran = std::mem::replace(&mut self.task, TaskIdentity::of(&self.spec));
-        (self.placing, self.explained) = (Placing::new(&self.spec), None);
+        let previous_task = std::mem::replace(&mut self.task, TaskIdentity::of(&self.spec));
+        (self.placement, self.last_waiting_event) = (PlacementRules::new(&self.spec), None);
         let was_updating = self.rollout.take().is_some();
         self.follow_stop_after(previous.on_lost.stop_after());
-        if ran == self.task {
+        if previous_task == self.task {
             self.rollout = was_updating.then(|| Rollout::new(UpdateState::InProgress, now));
             return;
         }
@@ -63,7 +63,7 @@ impl Job {
         if previous.stopped {
             self.stable = None;
         }
-        self.correct_versions(ran);
+        self.correct_versions(previous_task);
     }
 
     /// Restores the job's update state from the previous supervisor's record.
@@ -91,12 +91,13 @@ impl Job {
 
     /// Corrects the instances' task versions to match what they run, after the job's task has changed from
     /// `previous_task`.
-    fn correct_versions(&mut self, ran: TaskIdentity) {
+    fn correct_versions(&mut self, previous_task: TaskIdentity) {
         let current = self.task;
-        if ran.version >= current.version {
+        if previous_task.version >= current.version {
             // The spec was written on the other side of a network partition, so its version number is not
             // comparable with those of the instances.
-            let is_same = |version| version == ran.version && ran.digest == current.digest;
+            let is_same =
+                |version| version == previous_task.version && previous_task.digest == current.digest;
             for instance in self.instances.values_mut() {
                 let version = instance.record.task_version;
                 if version >= current.version {
@@ -106,7 +107,7 @@ impl Job {
             self.stable.take_if(|stable| stable.spec.task_version >= current.version);
         }
         let is_rollback = |stable: &mut Stable| {
-            ran.digest != current.digest && TaskIdentity::of(&stable.spec).digest == current.digest
+            previous_task.digest != current.digest && TaskIdentity::of(&stable.spec).digest == current.digest
         };
         if let Some(stable) = self.stable.take_if(is_rollback) {
             // Instances that the abandoned update has not reached already run the right task.
@@ -141,8 +142,8 @@ impl Job {
     }
 
     /// Returns the placement rules of [the instance's spec](Self::spec_of).
-    pub(crate) fn placing_of(&self, instance: &Instance) -> &Placing {
-        self.stable_for(instance).map_or(&self.placing, |stable| &stable.placing)
+    pub(crate) fn placement_of(&self, instance: &Instance) -> &PlacementRules {
+        self.stable_for(instance).map_or(&self.placement, |stable| &stable.placement)
     }
 
     /// Returns whether an instance that has ended restarts in the stable version. A crashed instance tries

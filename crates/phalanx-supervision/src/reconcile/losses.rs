@@ -6,94 +6,99 @@ use std::time::Instant;
 use crate::instance::{Change, Instance};
 use crate::job::Job;
 use crate::policy::LostPolicy;
-use crate::reconcile::{STOP_AFTER_MARGIN, Turn, UNSEEN_GRACE};
+use crate::reconcile::{Pass, STOP_AFTER_MARGIN, UNSEEN_GRACE};
 use crate::spec::JobSpec;
 use crate::state::InstanceState;
 
 /// The connection state of an attempt's worker.
-enum Whereabouts {
+enum Presence {
     /// The worker is connected, in the same boot in which the attempt was last seen.
-    Here,
+    Connected,
     /// The worker is connected, but has restarted.
-    Anew,
+    Restarted,
     /// The worker has been unreachable since this time.
-    Away(Instant),
+    Unreachable(Instant),
 }
 
 /// Updates every live instance according to the connection state of its worker.
-pub(crate) fn judge(job: &mut Job, turn: &mut Turn<'_>) {
-    let here: Vec<_> = job.sought.iter().filter(|node| is_connected(turn, node)).cloned().collect();
-    for node in here {
-        turn.nodes.need_listing(&node);
-        job.sought.remove(&node);
+pub(crate) fn check_workers(job: &mut Job, pass: &mut Pass<'_>) {
+    let connected: Vec<_> =
+        job.workers_to_list.iter().filter(|node| is_connected(pass, node)).cloned().collect();
+    for node in connected {
+        pass.nodes.need_listing(&node);
+        job.workers_to_list.remove(&node);
     }
     for instance in job.instances.values_mut().filter(|instance| instance.state().is_live()) {
         let is_withdrawable = instance.state() == InstanceState::Starting && !instance.is_start_sent;
-        match whereabouts(instance, turn) {
-            Whereabouts::Here => doubt_here(instance, turn),
-            Whereabouts::Anew | Whereabouts::Away(_) if is_withdrawable => {
+        match presence(instance, pass) {
+            Presence::Connected => request_listing(instance, pass),
+            Presence::Restarted | Presence::Unreachable(_) if is_withdrawable => {
                 let reason = "its worker was lost before the start request was sent";
-                instance.end_as_asked(InstanceState::Killed, reason, &mut turn.moment());
+                instance.end_as_requested(InstanceState::Killed, reason, &mut pass.context());
             }
-            Whereabouts::Anew => {
+            Presence::Restarted => {
                 if matches!(instance.state(), InstanceState::Running | InstanceState::Stopping) {
-                    instance.doubt(&mut turn.moment(), "its worker restarted");
+                    instance.mark_unknown(&mut pass.context(), "its worker restarted");
                 }
-                doubt_here(instance, turn);
+                request_listing(instance, pass);
             }
-            Whereabouts::Away(since) => {
+            Presence::Unreachable(since) => {
                 if matches!(instance.state(), InstanceState::Running | InstanceState::Stopping) {
-                    instance.doubt(&mut turn.moment(), "its worker is lost");
+                    instance.mark_unknown(&mut pass.context(), "its worker is lost");
                 }
                 // A new listing is requested when the worker returns.
-                instance.doubt = None;
-                if instance.node().is_some_and(|node| turn.nodes.node(node).is_some()) {
+                instance.unresolved_since_listing = None;
+                if instance.node().is_some_and(|node| pass.nodes.node(node).is_some()) {
                     instance.change.take_if(|change| *change == Change::Move);
                 }
-                if give_up(instance, &job.spec, since, turn) {
-                    job.sought.extend(instance.node().cloned());
+                if declare_lost_if_due(instance, &job.spec, since, pass) {
+                    job.workers_to_list.extend(instance.node().cloned());
                 }
             }
         }
     }
 }
 
-fn is_connected(turn: &Turn<'_>, node: &phalanx_base::NodeId) -> bool {
-    turn.nodes.node(node).is_some_and(|node| node.is_connected())
+fn is_connected(pass: &Pass<'_>, node: &phalanx_base::NodeId) -> bool {
+    pass.nodes.node(node).is_some_and(|node| node.is_connected())
 }
 
-fn whereabouts(instance: &Instance, turn: &Turn<'_>) -> Whereabouts {
+fn presence(instance: &Instance, pass: &Pass<'_>) -> Presence {
     // A live attempt always has a location, but records from other nodes are not trusted to.
-    let Some(place) = &instance.record.place else { return Whereabouts::Away(instance.since + UNSEEN_GRACE) };
-    match turn.nodes.node(&place.node) {
-        None => Whereabouts::Away(instance.since + UNSEEN_GRACE),
-        Some(node) if !node.is_connected() => Whereabouts::Away(node.lost_since.unwrap_or(instance.since)),
-        Some(node) if node.report.generation == place.generation => Whereabouts::Here,
-        Some(_) => Whereabouts::Anew,
+    let Some(place) = &instance.record.place else {
+        return Presence::Unreachable(instance.since + UNSEEN_GRACE);
+    };
+    match pass.nodes.node(&place.node) {
+        None => Presence::Unreachable(instance.since + UNSEEN_GRACE),
+        Some(node) if !node.is_connected() => {
+            Presence::Unreachable(node.lost_since.unwrap_or(instance.since))
+        }
+        Some(node) if node.report.generation == place.generation => Presence::Connected,
+        Some(_) => Presence::Restarted,
     }
 }
 
 /// Requests a task listing from the connected worker of an `Unknown` attempt, once its backoff has passed.
-fn doubt_here(instance: &mut Instance, turn: &mut Turn<'_>) {
-    if instance.state() != InstanceState::Unknown || instance.doubt.is_some() {
+fn request_listing(instance: &mut Instance, pass: &mut Pass<'_>) {
+    if instance.state() != InstanceState::Unknown || instance.unresolved_since_listing.is_some() {
         return;
     }
-    if let Some(until) = instance.wait_until.filter(|until| turn.now < *until) {
-        turn.wake(until);
+    if let Some(until) = instance.wait_until.filter(|until| pass.now < *until) {
+        pass.wake(until);
     } else if let Some(node) = instance.node() {
-        instance.doubt = Some(turn.nodes.need_listing(node));
+        instance.unresolved_since_listing = Some(pass.nodes.need_listing(node));
     }
 }
 
 /// Marks an attempt as lost if its worker has been unreachable for long enough and replacement is allowed.
 /// Returns whether it did.
-fn give_up(instance: &mut Instance, spec: &JobSpec, since: Instant, turn: &mut Turn<'_>) -> bool {
+fn declare_lost_if_due(instance: &mut Instance, spec: &JobSpec, since: Instant, pass: &mut Pass<'_>) -> bool {
     if instance.state() != InstanceState::Unknown {
         return false;
     }
-    let is_revoked = instance.node().is_some_and(|node| turn.nodes.is_revoked(node));
+    let is_revoked = instance.node().is_some_and(|node| pass.nodes.is_revoked(node));
     let (at, reason) = match spec.on_lost {
-        LostPolicy::Keep | LostPolicy::Replace { .. } if is_revoked => (turn.now, "its worker was revoked"),
+        LostPolicy::Keep | LostPolicy::Replace { .. } if is_revoked => (pass.now, "its worker was revoked"),
         LostPolicy::Keep => return false,
         // A task of an unknown version may have been started without `stop-after`.
         LostPolicy::StopAfter(_) if instance.record.task_version == 0 && !is_revoked => return false,
@@ -105,13 +110,13 @@ fn give_up(instance: &mut Instance, spec: &JobSpec, since: Instant, turn: &mut T
         }
         LostPolicy::Replace { lost_after } => (since + lost_after, "its worker has been lost for too long"),
     };
-    if turn.now < at {
-        turn.wake(at);
+    if pass.now < at {
+        pass.wake(at);
         return false;
     }
-    if turn.may_replace {
+    if pass.may_replace {
         // The cluster can never stop a task on a revoked worker, so the record does not wait for that.
-        instance.lose(!is_revoked, reason, &mut turn.moment());
+        instance.lose(!is_revoked, reason, &mut pass.context());
     }
-    turn.may_replace
+    pass.may_replace
 }

@@ -5,17 +5,17 @@
 //! which has only those states, therefore behaves the same way.
 
 mod losses;
-mod starting;
-mod stopping;
-mod wanted;
+mod scale;
+mod starts;
+mod stops;
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use crate::action::Action;
 use crate::event::{Events, JobEvent, JobStatus};
-use crate::health::{self, HealthQuestions};
-use crate::instance::Moment;
+use crate::health::{self, HealthQueries};
+use crate::instance::Context;
 use crate::job::Job;
 use crate::job_state::JobState;
 use crate::name::{Attempt, InstanceName};
@@ -47,67 +47,67 @@ pub const UNSEEN_GRACE: Duration = Duration::from_secs(30);
 pub(crate) const INSTANCES_MAX: usize = 200_000;
 
 /// The supervisor state, other than the job itself, that one reconciliation pass reads and writes.
-pub(crate) struct Turn<'a> {
+pub(crate) struct Pass<'a> {
     pub(crate) now: Instant,
     pub(crate) seed: u64,
     pub(crate) may_replace: bool,
     /// The number of instances that may still be created.
-    pub(crate) room: usize,
+    pub(crate) instance_budget: usize,
     /// The highest revision of any deleted instance.
     pub(crate) last_revision: &'a mut u64,
     pub(crate) nodes: &'a mut Nodes,
     pub(crate) actions: &'a mut VecDeque<Action>,
-    pub(crate) questions: &'a mut HealthQuestions,
+    pub(crate) health_queries: &'a mut HealthQueries,
     pub(crate) events: &'a mut Events,
     pub(crate) wake_at: Option<Instant>,
     /// Whether work remains, so that the job needs another pass at once.
     pub(crate) is_unfinished: bool,
 }
 
-impl Turn<'_> {
+impl Pass<'_> {
     /// Schedules another pass over the job no later than `at`.
     pub(crate) fn wake(&mut self, at: Instant) {
         self.wake_at = Some(self.wake_at.map_or(at, |own| own.min(at)));
     }
 
-    pub(crate) fn moment(&mut self) -> Moment<'_> {
-        Moment { now: self.now, seed: self.seed, events: self.events }
+    pub(crate) fn context(&mut self) -> Context<'_> {
+        Context { now: self.now, seed: self.seed, events: self.events }
     }
 
     /// Queues an action for the driver. Returns `false` if the queue is full.
-    pub(crate) fn act(&mut self, action: impl FnOnce() -> Action) -> bool {
-        let has_room = self.actions.len() < ACTIONS_MAX;
-        if has_room {
+    pub(crate) fn enqueue(&mut self, action: impl FnOnce() -> Action) -> bool {
+        let has_capacity = self.actions.len() < ACTIONS_MAX;
+        if has_capacity {
             self.actions.push_back(action());
         }
-        self.is_unfinished |= !has_room;
-        has_room
+        self.is_unfinished |= !has_capacity;
+        has_capacity
     }
 }
 
 /// Runs one reconciliation pass over a job.
-pub(crate) fn reconcile(job: &mut Job, turn: &mut Turn<'_>) {
-    losses::judge(job, turn);
-    wanted::dismiss(job, turn);
-    wanted::create(job, turn);
-    rollout::begin(job, turn);
-    wanted::succeed(job, turn);
+pub(crate) fn reconcile(job: &mut Job, pass: &mut Pass<'_>) {
+    losses::check_workers(job, pass);
+    scale::remove_unwanted(job, pass);
+    scale::create(job, pass);
+    rollout::begin(job, pass);
+    scale::begin_next_attempts(job, pass);
     // Instances that are down start first, so that the update counts them before it stops others.
-    starting::place(job, turn);
-    rollout::advance(job, turn);
-    if moves::advance(job, turn) {
-        starting::place(job, turn);
+    starts::place(job, pass);
+    rollout::advance(job, pass);
+    if moves::advance(job, pass) {
+        starts::place(job, pass);
     }
-    record(job, turn);
-    starting::send(job, turn);
-    stopping::send(job, turn);
-    health::ask(job, turn);
-    report_status(job, turn);
-    job.wake_at = turn.wake_at;
+    record(job, pass);
+    starts::send(job, pass);
+    stops::send(job, pass);
+    health::queue_queries(job, pass);
+    report_status(job, pass);
+    job.wake_at = pass.wake_at;
 }
 
 /// Hands changed records to the driver. A numbered instance that has never had a worker needs none: the count implies it.
-fn record(job: &mut Job, turn: &mut Turn<'_>) {
+fn record(job: &mut Job, pass: &mut Pass<'_>) {
     for instance in job.instances.values_mut() {
         let record = &instance.record;
         let is_blank = instance.sent == 0
@@ -115,7 +115,7 @@ fn record(job: &mut Job, turn: &mut Turn<'_>) {
             && (record.attempt, record.state) == (Attempt::FIRST, InstanceState::Pending)
             && record.ended.is_empty();
         if instance.sent < record.revision && !is_blank {
-            if !turn.act(|| Action::Record(Box::new(record.clone()))) {
+            if !pass.enqueue(|| Action::Record(Box::new(record.clone()))) {
                 return;
             }
             instance.sent = record.revision;
@@ -123,7 +123,7 @@ fn record(job: &mut Job, turn: &mut Turn<'_>) {
     }
 }
 
-fn report_status(job: &mut Job, turn: &mut Turn<'_>) {
+fn report_status(job: &mut Job, pass: &mut Pass<'_>) {
     let mut records = job.instances.values().map(|instance| &instance.record);
     let status = match job.is_removed {
         true if records.any(|record| record.state.is_live()) => job.status,
@@ -132,6 +132,6 @@ fn report_status(job: &mut Job, turn: &mut Turn<'_>) {
     };
     if status != job.status {
         job.status = status;
-        turn.events.push(JobEvent::JobChanged { job: job.spec.name.clone(), status });
+        pass.events.push(JobEvent::JobChanged { job: job.spec.name.clone(), status });
     }
 }

@@ -12,15 +12,15 @@ use phalanx_base::{Generation, NodeId};
 use crate::action::Action;
 use crate::end::End;
 use crate::event::{Events, JobEvent};
-use crate::health::HealthQuestions;
-use crate::instance::Moment;
+use crate::health::HealthQueries;
+use crate::instance::Context;
 use crate::job::Job;
 use crate::job_record::JobRecord;
 use crate::job_view::JobView;
 use crate::name::{InstanceName, JobName, Tag};
 use crate::node::Found;
 use crate::nodes::Nodes;
-use crate::reconcile::{INSTANCES_MAX, Turn, reconcile};
+use crate::reconcile::{INSTANCES_MAX, Pass, reconcile};
 use crate::record::InstanceRecord;
 use crate::spec::{JobSpec, SpecError};
 
@@ -129,17 +129,17 @@ pub struct Supervisor {
     nodes: Nodes,
     jobs: BTreeMap<JobName, Job>,
     /// The jobs that need a reconciliation pass.
-    to_do: BTreeSet<JobName>,
+    dirty: BTreeSet<JobName>,
     /// When the batched worker changes are processed, and whether more than load has changed.
     nodes_at: Option<Instant>,
-    is_fitness_changed: bool,
+    is_eligibility_changed: bool,
     /// The highest revision of any deleted instance. New instances start above it, so that a late write
     /// confirmation for a deleted instance is never mistaken for one of theirs.
     last_revision: u64,
     actions: VecDeque<Action>,
     /// The job records that the driver has yet to store.
     job_records: BTreeMap<JobName, JobRecord>,
-    questions: HealthQuestions,
+    health_queries: HealthQueries,
     events: Events,
 }
 
@@ -154,13 +154,13 @@ impl Supervisor {
             may_replace: false,
             nodes: Nodes::default(),
             jobs: BTreeMap::new(),
-            to_do: BTreeSet::new(),
+            dirty: BTreeSet::new(),
             nodes_at: None,
-            is_fitness_changed: false,
+            is_eligibility_changed: false,
             last_revision: 0,
             actions: VecDeque::new(),
             job_records: BTreeMap::new(),
-            questions: HealthQuestions::default(),
+            health_queries: HealthQueries::default(),
             events: Events::default(),
         }
     }
@@ -205,11 +205,11 @@ impl Supervisor {
         if known.is_some_and(|known| given > known) {
             job.change(spec, now);
         }
-        let mut moment = Moment { now, seed: self.seed, events: &mut self.events };
+        let mut context = Context { now, seed: self.seed, events: &mut self.events };
         for record in records.into_iter().filter(|record| record.job == name) {
-            job.adopt(record, &self.nodes, &mut moment);
+            job.adopt(record, &self.nodes, &mut context);
         }
-        self.to_do.insert(name);
+        self.dirty.insert(name);
         Ok(())
     }
 
@@ -239,10 +239,10 @@ impl Supervisor {
             let revisions = job.instances.values().map(|instance| instance.record.revision);
             self.last_revision = revisions.fold(self.last_revision, u64::max);
         }
-        self.to_do.remove(name);
+        self.dirty.remove(name);
         self.job_records.remove(name);
         self.actions.retain(|action| action_job(action) != Some(name));
-        self.questions.release(name);
+        self.health_queries.release(name);
     }
 
     /// Sets whether tasks that were lost with their worker may be started elsewhere. The driver passes
@@ -251,7 +251,7 @@ impl Supervisor {
         self.now = now;
         if self.may_replace != may_replace {
             self.may_replace = may_replace;
-            self.look_at_all();
+            self.mark_all_dirty();
         }
     }
 
@@ -268,7 +268,7 @@ impl Supervisor {
     /// [`Lost`](crate::EndKind::Lost).
     pub fn handle_ended(&mut self, now: Instant, tag: &Tag, node: &NodeId, end: End) {
         self.nodes.count_ended(node);
-        self.with_job(now, &tag.job, |job, nodes, moment| job.handle_ended(tag, node, end, nodes, moment));
+        self.with_job(now, &tag.job, |job, nodes, context| job.handle_ended(tag, node, end, nodes, context));
     }
 
     /// Reports a task that was found on `node`, by a listing or otherwise. Tasks of jobs that this supervisor
@@ -278,8 +278,8 @@ impl Supervisor {
             return;
         }
         let job = found.tag.job.clone();
-        self.with_job(now, &job, |job, nodes, moment| {
-            job.handle_found(node, generation, found, nodes, moment);
+        self.with_job(now, &job, |job, nodes, context| {
+            job.handle_found(node, generation, found, nodes, context);
         });
     }
 
@@ -287,13 +287,15 @@ impl Supervisor {
     pub fn handle_timeout(&mut self, now: Instant) {
         self.now = now;
         let due = self.jobs.iter().filter(|(_, job)| job.wake_at.is_some_and(|at| at <= now));
-        self.to_do.extend(due.map(|(name, _)| name.clone()));
+        self.dirty.extend(due.map(|(name, _)| name.clone()));
         if self.nodes_at.is_some_and(|at| at <= now) {
             self.nodes_at = None;
-            let all = std::mem::take(&mut self.is_fitness_changed);
-            let concerned =
-                self.jobs.iter().filter(|(_, job)| all || job.explained.is_some() || job.awaits_room);
-            self.to_do.extend(concerned.map(|(name, _)| name.clone()));
+            let all = std::mem::take(&mut self.is_eligibility_changed);
+            let affected = self
+                .jobs
+                .iter()
+                .filter(|(_, job)| all || job.last_waiting_event.is_some() || job.awaits_capacity);
+            self.dirty.extend(affected.map(|(name, _)| name.clone()));
         }
     }
 
@@ -301,19 +303,19 @@ impl Supervisor {
     pub fn poll_action(&mut self) -> Option<Action> {
         loop {
             if let Some(action) = self.actions.pop_front() {
-                if self.is_withheld(&action) {
+                if self.withhold_start(&action) {
                     continue;
                 }
                 return Some(action);
             }
-            if let Some(name) = self.to_do.pop_first() {
-                self.look_at(name);
+            if let Some(name) = self.dirty.pop_first() {
+                self.reconcile_job(name);
                 continue;
             }
             if !self.jobs.is_empty() {
-                self.nodes.go_round(self.now);
+                self.nodes.advance_round(self.now);
             }
-            let (node, listing) = self.nodes.ask(self.now)?;
+            let (node, listing) = self.nodes.next_listing(self.now)?;
             let known = self.known_at(&node);
             return Some(Action::List { node, listing, known });
         }
@@ -333,30 +335,30 @@ impl Supervisor {
         [jobs, self.nodes_at, self.nodes.poll_timeout(), round].into_iter().flatten().min()
     }
 
-    fn look_at(&mut self, name: JobName) {
+    fn reconcile_job(&mut self, name: JobName) {
         let count: usize = self.jobs.values().map(|job| job.instances.len()).sum();
         let Some(job) = self.jobs.get_mut(&name) else { return };
-        let mut turn = Turn {
+        let mut pass = Pass {
             now: self.now,
             seed: self.seed,
             may_replace: self.may_replace,
-            room: INSTANCES_MAX.saturating_sub(count),
+            instance_budget: INSTANCES_MAX.saturating_sub(count),
             last_revision: &mut self.last_revision,
             nodes: &mut self.nodes,
             actions: &mut self.actions,
-            questions: &mut self.questions,
+            health_queries: &mut self.health_queries,
             events: &mut self.events,
             wake_at: None,
             is_unfinished: false,
         };
-        reconcile(job, &mut turn);
-        let is_unfinished = turn.is_unfinished;
+        reconcile(job, &mut pass);
+        let is_unfinished = pass.is_unfinished;
         self.job_records.extend(job.changed_record().map(|record| (name.clone(), record)));
-        if job.is_removed && job.instances.is_empty() && job.strays.is_empty() {
+        if job.is_removed && job.instances.is_empty() && job.orphans.is_empty() {
             self.jobs.remove(&name);
             self.events.push(JobEvent::JobRemoved { job: name });
         } else if is_unfinished {
-            self.to_do.insert(name);
+            self.dirty.insert(name);
         }
     }
 
@@ -364,17 +366,17 @@ impl Supervisor {
         &mut self,
         now: Instant,
         name: &JobName,
-        change: impl FnOnce(&mut Job, &Nodes, &mut Moment<'_>),
+        change: impl FnOnce(&mut Job, &Nodes, &mut Context<'_>),
     ) {
         self.now = now;
         let Some(job) = self.jobs.get_mut(name) else { return };
-        let mut moment = Moment { now, seed: self.seed, events: &mut self.events };
-        change(job, &self.nodes, &mut moment);
-        self.to_do.insert(name.clone());
+        let mut context = Context { now, seed: self.seed, events: &mut self.events };
+        change(job, &self.nodes, &mut context);
+        self.dirty.insert(name.clone());
     }
 
-    fn look_at_all(&mut self) {
-        self.to_do.extend(self.jobs.keys().cloned());
+    fn mark_all_dirty(&mut self) {
+        self.dirty.extend(self.jobs.keys().cloned());
     }
 }
 

@@ -12,7 +12,7 @@ use crate::name::Tag;
 use crate::record::{InstanceRecord, TaskName};
 
 /// The minimum backoff of an instance that a full worker refused.
-const ROOM_PAUSE: Duration = Duration::from_secs(1);
+const FULL_WORKER_BACKOFF: Duration = Duration::from_secs(1);
 
 impl Supervisor {
     /// Reports a worker's response to a start request: its name for the task, a refusal, or an unknown
@@ -32,8 +32,8 @@ impl Supervisor {
             let reason = "the task name is too long to store".to_owned();
             if is_short { Ok(task) } else { Err(StartFailure { kind: StartFailureKind::InDoubt, reason }) }
         });
-        self.with_job(now, &tag.job, |job, nodes, moment| {
-            job.handle_started(tag, node, answer, nodes, moment);
+        self.with_job(now, &tag.job, |job, nodes, context| {
+            job.handle_started(tag, node, answer, nodes, context);
         });
     }
 
@@ -59,7 +59,7 @@ impl Supervisor {
         self.nodes.refuse(now, node, &job.spec.class);
         let instance = job.instances.get_mut(&tag.instance).filter(|one| one.record.attempt == tag.attempt);
         if let Some(instance) = instance.filter(|one| one.node() == Some(node)) {
-            instance.room_from = Some(now + ROOM_PAUSE);
+            instance.capacity_retry_from = Some(now + FULL_WORKER_BACKOFF);
         }
     }
 
@@ -68,23 +68,23 @@ impl Supervisor {
     #[deprecated(since = "0.1.12", note = "use `handle_full_worker`, which takes the refusing worker")]
     pub fn handle_full(&mut self, now: Instant, tag: &Tag) {
         let instance = self.jobs.get(&tag.job).and_then(|job| job.instances.get(&tag.instance));
-        let present = instance.filter(|one| one.record.attempt == tag.attempt);
-        if let Some(node) = present.and_then(|one| one.node()).cloned() {
+        let current = instance.filter(|one| one.record.attempt == tag.attempt);
+        if let Some(node) = current.and_then(|one| one.node()).cloned() {
             self.handle_full_worker(now, tag, &node);
         }
     }
 
     /// Withdraws a queued start of a replacement attempt if replacement is no longer allowed. Returns whether
     /// it did.
-    pub(super) fn is_withheld(&mut self, action: &Action) -> bool {
+    pub(super) fn withhold_start(&mut self, action: &Action) -> bool {
         let Action::Start { tag, .. } = action else { return false };
         let job = self.jobs.get_mut(&tag.job).filter(|_| !self.may_replace);
         let Some(instance) = job.and_then(|job| job.instances.get_mut(&tag.instance)) else { return false };
-        let is_withheld = instance.record.attempt == tag.attempt && instance.record.replaces_lost;
-        if is_withheld {
+        let withhold_start = instance.record.attempt == tag.attempt && instance.record.replaces_lost;
+        if withhold_start {
             (instance.is_start_sent, instance.start_sent_at) = (false, None);
-            self.to_do.insert(tag.job.clone());
+            self.dirty.insert(tag.job.clone());
         }
-        is_withheld
+        withhold_start
     }
 }

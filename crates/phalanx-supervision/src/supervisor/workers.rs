@@ -6,7 +6,7 @@ use std::time::Instant;
 use phalanx_base::{NodeId, NodeStatus};
 
 use super::{NODES_PAUSE, Supervisor};
-use crate::instance::Moment;
+use crate::instance::Context;
 use crate::name::Tag;
 use crate::node::{Listing, NodeReport};
 use crate::nodes::Change;
@@ -19,11 +19,11 @@ impl Supervisor {
         self.now = now;
         let (node, is_lost) = (report.node.clone(), report.status == NodeStatus::NotConnected);
         let Some(change) = self.nodes.report(now, report) else { return };
-        let is_news = is_lost && self.nodes.lose(now, &node);
-        if change > Change::Load || is_news {
+        let is_newly_lost = is_lost && self.nodes.lose(now, &node);
+        if change > Change::Load || is_newly_lost {
             // Stop orphans on this worker without waiting for the batch.
-            let seeking = self.jobs.iter().filter(|(_, job)| job.sought.contains(&node));
-            self.to_do.extend(seeking.map(|(name, _)| name.clone()));
+            let waiting = self.jobs.iter().filter(|(_, job)| job.workers_to_list.contains(&node));
+            self.dirty.extend(waiting.map(|(name, _)| name.clone()));
             self.nodes_changed(true);
         } else {
             // Whether a job waits for a load change is checked once per batch.
@@ -61,18 +61,18 @@ impl Supervisor {
         if self.has_record_of_later_boot(node) {
             return;
         }
-        let mut moment = Moment { now, seed: self.seed, events: &mut self.events };
-        self.jobs.values_mut().for_each(|job| job.handle_node_left(node, &mut moment));
-        self.look_at_all();
+        let mut context = Context { now, seed: self.seed, events: &mut self.events };
+        self.jobs.values_mut().for_each(|job| job.handle_node_left(node, &mut context));
+        self.mark_all_dirty();
     }
 
     /// Reports that a worker will certainly not return. Its attempts are marked as lost immediately.
     pub fn handle_node_removed(&mut self, now: Instant, node: &NodeId) {
         self.now = now;
         self.nodes.remove(node);
-        let mut moment = Moment { now, seed: self.seed, events: &mut self.events };
-        self.jobs.values_mut().for_each(|job| job.handle_node_removed(node, &mut moment));
-        self.look_at_all();
+        let mut context = Context { now, seed: self.seed, events: &mut self.events };
+        self.jobs.values_mut().for_each(|job| job.handle_node_removed(node, &mut context));
+        self.mark_all_dirty();
     }
 
     /// Sets the workers that the cluster no longer admits. Once such a worker is lost, its tasks are replaced without waiting for its return.
@@ -81,7 +81,7 @@ impl Supervisor {
         self.now = now;
         if self.nodes.revoked != workers {
             self.nodes.revoked = workers;
-            self.look_at_all();
+            self.mark_all_dirty();
         }
     }
 
@@ -106,11 +106,11 @@ impl Supervisor {
         self.now = now;
         let known = self.nodes.node(node).map(|node| node.report.generation);
         let answer = answer.filter(|answer| Some(answer.generation) >= known);
-        let has_listened = self.nodes.listens(now).is_some();
-        if !self.nodes.answer(now, node, listing, answer.is_some()) {
+        let was_delaying_starts = self.nodes.starts_delayed_until(now).is_some();
+        if !self.nodes.finish_listing(now, node, listing, answer.is_some()) {
             return;
         }
-        if has_listened && self.nodes.listens(now).is_none() {
+        if was_delaying_starts && self.nodes.starts_delayed_until(now).is_none() {
             self.nodes_changed(true);
         }
         let Some(Listing { generation, tasks }) = answer else { return };
@@ -118,11 +118,11 @@ impl Supervisor {
             self.handle_found(now, node, generation, found);
         }
         for (name, job) in &mut self.jobs {
-            let mut moment = Moment { now, seed: self.seed, events: &mut self.events };
+            let mut context = Context { now, seed: self.seed, events: &mut self.events };
             // Most listings change nothing for most jobs, and a reconciliation pass is linear in the job's
             // instances.
-            if job.handle_listed(node, generation, listing, &mut moment) {
-                self.to_do.insert(name.clone());
+            if job.handle_listed(node, generation, listing, &mut context) {
+                self.dirty.insert(name.clone());
             }
         }
     }
@@ -143,12 +143,12 @@ impl Supervisor {
     fn has_record_of_later_boot(&self, node: &NodeId) -> bool {
         let Some(known) = self.nodes.node(node).map(|node| node.report.generation) else { return false };
         let instances = self.jobs.values().flat_map(|job| job.instances.values());
-        let mut places = instances.filter_map(|instance| instance.record.place.as_ref());
-        places.any(|place| place.node == *node && place.generation > known)
+        let mut locations = instances.filter_map(|instance| instance.record.place.as_ref());
+        locations.any(|place| place.node == *node && place.generation > known)
     }
 
     fn nodes_changed(&mut self, is_fitness_changed: bool) {
-        self.is_fitness_changed |= is_fitness_changed;
+        self.is_eligibility_changed |= is_fitness_changed;
         self.nodes_at.get_or_insert(self.now + NODES_PAUSE);
     }
 }

@@ -87,7 +87,7 @@ fn any_spec() -> impl Strategy<Value = JobSpec> {
 
 proptest! {
     #[test]
-    fn specs_and_records_are_read_as_they_were_written(job in any_spec(), record in record()) {
+    fn specs_and_records_round_trip(job in any_spec(), record in record()) {
         let bytes = postcard::to_stdvec(&job).unwrap();
         prop_assert_eq!(postcard::from_bytes::<JobSpec>(&bytes), Ok(job));
         let bytes = postcard::to_stdvec(&record).unwrap();
@@ -95,21 +95,21 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_read_or_refused(bytes in prop::collection::vec(any::<u8>(), 0..300), job in any_spec(), cut in any::<usize>()) {
+    fn decoding_arbitrary_bytes_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..300), job in any_spec(), cut in any::<usize>()) {
         let _ = postcard::from_bytes::<InstanceRecord>(&bytes);
         if let Ok(job) = postcard::from_bytes::<JobSpec>(&bytes) {
             let _ = job.check();
         }
-        let mut spoilt = postcard::to_stdvec(&job).unwrap();
-        let place = cut % spoilt.len();
-        spoilt[place] ^= 1 << (cut % 8);
-        if let Ok(job) = postcard::from_bytes::<JobSpec>(&spoilt) {
+        let mut corrupted = postcard::to_stdvec(&job).unwrap();
+        let index = cut % corrupted.len();
+        corrupted[index] ^= 1 << (cut % 8);
+        if let Ok(job) = postcard::from_bytes::<JobSpec>(&corrupted) {
             let _ = job.check();
         }
     }
 
     #[test]
-    fn a_supervisor_takes_any_record_and_keeps_it_within_its_cap(job in any_spec(), record in record()) {
+    fn supervisor_accepts_any_record_and_limits_its_size(job in any_spec(), record in record()) {
         let mut world = World::new(&["a"], JobSpec { count: Count::Exactly(0), ..spec(Count::Exactly(0)) });
         let job = job.after(&world.spec);
         let instance = record.instance.clone();

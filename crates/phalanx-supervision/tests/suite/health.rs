@@ -22,7 +22,7 @@ fn update(world: &mut World) {
 }
 
 #[test]
-fn an_update_goes_on_once_the_new_instance_has_passed_its_check_for_long_enough() {
+fn update_continues_once_the_new_instance_has_been_healthy_for_long_enough() {
     let mut world = World::new(&["a", "b"], checked(3));
     update(&mut world);
     for health in [None, Some(false)] {
@@ -43,13 +43,13 @@ fn an_update_goes_on_once_the_new_instance_has_passed_its_check_for_long_enough(
     world.advance(seconds(40));
     let complete = JobEvent::RolloutComplete { job: world.spec.name.clone(), task_version: 2 };
     assert!(updated(&world) == 3 && world.events.contains(&complete), "{:?}", world.events);
-    let asked = world.asked;
+    let queries = world.health_queries;
     world.advance(seconds(600));
-    assert_eq!(world.asked, asked, "no health is queried after the update has completed");
+    assert_eq!(world.health_queries, queries, "no health is queried after the update has completed");
 }
 
 #[test]
-fn an_update_whose_check_never_passes_pauses_at_its_deadline() {
+fn update_pauses_at_its_deadline_if_the_check_never_passes() {
     let mut world = World::new(&["a", "b"], checked(3));
     update(&mut world);
     world.advance(seconds(700));
@@ -59,7 +59,7 @@ fn an_update_whose_check_never_passes_pauses_at_its_deadline() {
 }
 
 #[test]
-fn an_update_pauses_when_a_new_instance_fails_its_check() {
+fn update_pauses_when_a_new_instance_fails() {
     let mut world = World::new(&["a", "b"], checked(3));
     update(&mut world);
     world.end_of(0, EndKind::Failed);
@@ -71,7 +71,7 @@ fn an_update_pauses_when_a_new_instance_fails_its_check() {
 
 /// The supervisor fails over repeatedly in the middle of an update.
 #[test]
-fn a_new_supervisor_waits_for_the_same_check() {
+fn new_supervisor_waits_for_the_same_health_check() {
     let mut world = World::new(&["a", "b"], checked(3));
     update(&mut world);
     for _ in 0..5 {
@@ -85,10 +85,10 @@ fn a_new_supervisor_waits_for_the_same_check() {
 }
 
 #[test]
-fn a_drain_lets_the_former_task_go_on_until_the_next_one_has_passed_its_check() {
+fn drain_keeps_the_old_task_until_the_new_one_is_healthy() {
     let mut world = World::new(&["a"], checked(1));
-    world.fewest = 1;
-    world.come("b");
+    world.running_min = 1;
+    world.join("b");
     world.drain("a");
     world.advance(seconds(3_600));
     assert_eq!((world.count_at("a"), world.count_at("b")), (1, 1));
@@ -101,15 +101,15 @@ fn a_drain_lets_the_former_task_go_on_until_the_next_one_has_passed_its_check() 
 }
 
 #[test]
-fn a_worker_that_knows_no_checks_gets_no_such_task() {
+fn worker_without_health_check_support_gets_no_checked_task() {
     for count in [Count::Exactly(1), Count::PerNode] {
         let mut world = World::new(&["a"], spec(Count::Exactly(0)));
-        world.knows_checks = false;
+        world.supports_checks = false;
         world.report(&id("a"));
         world.change(|spec| *spec = JobSpec { count, ..checked(1) });
         world.advance(seconds(60));
         assert_eq!(world.starts.len(), 0, "{count:?}");
-        world.knows_checks = true;
+        world.supports_checks = true;
         world.report(&id("a"));
         world.advance(seconds(60));
         assert_eq!(world.count_at("a"), 1, "{count:?}");
@@ -117,9 +117,9 @@ fn a_worker_that_knows_no_checks_gets_no_such_task() {
 }
 
 #[test]
-fn a_job_without_checks_asks_for_none() {
+fn job_without_health_checks_sends_no_queries() {
     let mut world = World::new(&["a", "b"], spec(Count::Exactly(3)));
     update(&mut world);
     world.advance(seconds(100));
-    assert_eq!((updated(&world), world.asked), (3, 0));
+    assert_eq!((updated(&world), world.health_queries), (3, 0));
 }

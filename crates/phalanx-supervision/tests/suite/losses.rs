@@ -11,7 +11,7 @@ use phalanx_supervision::{
 use crate::common::{Outcome, World, id, replace_after, seconds, spec};
 
 #[test]
-fn kept_instances_stay_with_a_worker_that_is_lost() {
+fn keep_policy_leaves_instances_on_a_lost_worker() {
     let mut world = World::new(&["a", "b"], spec(Count::Exactly(2)));
     world.lose("a");
     world.advance(seconds(3_600));
@@ -19,7 +19,7 @@ fn kept_instances_stay_with_a_worker_that_is_lost() {
     assert!(world.records.values().any(|record| record.state == InstanceState::Unknown));
     let degraded = JobEvent::JobChanged { job: world.spec.name.clone(), status: JobStatus::Degraded };
     assert!(world.events.contains(&degraded));
-    world.back("a");
+    world.reconnect("a");
     world.advance(seconds(1));
     assert!(world.records.values().all(|record| record.state == InstanceState::Running));
     // After a reboot the old tasks have certainly ended.
@@ -29,11 +29,11 @@ fn kept_instances_stay_with_a_worker_that_is_lost() {
 }
 
 #[test]
-fn a_lost_instance_is_replaced_with_leave_only_and_the_old_one_is_stopped_when_it_is_back() {
+fn lost_instance_is_replaced_only_when_allowed_and_stopped_when_it_returns() {
     let mut job = spec(Count::Exactly(1));
     job.on_lost = replace_after(20);
     let mut world = World::new(&["a", "b"], job);
-    let first = world.at(0).unwrap();
+    let first = world.node_of(0).unwrap();
     world.lose(first.as_str());
     world.advance(seconds(19));
     assert_eq!(world.starts.len(), 1);
@@ -48,18 +48,18 @@ fn a_lost_instance_is_replaced_with_leave_only_and_the_old_one_is_stopped_when_i
         2,
         "the old task cannot be stopped while its worker is unreachable"
     );
-    world.back(first.as_str());
+    world.reconnect(first.as_str());
     assert_eq!(world.running(false).len(), 1);
-    assert_ne!(world.at(0), Some(first));
+    assert_ne!(world.node_of(0), Some(first));
     assert!(!world.record(0).ended[0].may_run);
 }
 
 #[test]
-fn the_old_attempt_is_stopped_also_by_a_new_supervisor_and_after_a_scale_down() {
+fn old_attempt_is_stopped_after_a_scale_down_and_a_failover() {
     let mut job = spec(Count::Exactly(1));
     job.on_lost = replace_after(5);
     let mut world = World::new(&["a", "b"], job);
-    let first = world.at(0).unwrap();
+    let first = world.node_of(0).unwrap();
     world.lose(first.as_str());
     world.advance(seconds(10));
     world.change(|spec| spec.count = Count::Exactly(0));
@@ -68,17 +68,17 @@ fn the_old_attempt_is_stopped_also_by_a_new_supervisor_and_after_a_scale_down() 
     world.take_over();
     world.advance(seconds(60));
     assert_eq!(world.running(false).len(), 1);
-    world.back(first.as_str());
+    world.reconnect(first.as_str());
     world.advance(seconds(1));
     assert_eq!((world.running(false).len(), world.records.len()), (0, 0));
 }
 
 #[test]
-fn what_its_worker_ends_by_itself_is_started_elsewhere_later_than_that() {
+fn stop_after_policy_replaces_a_task_only_after_the_margin() {
     let mut job = spec(Count::Exactly(1));
     job.on_lost = LostPolicy::StopAfter(seconds(30));
     let mut world = World::new(&["a", "b"], job);
-    let first = world.at(0).unwrap();
+    let first = world.node_of(0).unwrap();
     world.lose(first.as_str());
     world.advance(seconds(30) + STOP_AFTER_MARGIN - seconds(1));
     assert_eq!(world.starts.len(), 1);
@@ -87,7 +87,7 @@ fn what_its_worker_ends_by_itself_is_started_elsewhere_later_than_that() {
 }
 
 #[test]
-fn a_new_supervisor_finds_what_runs_and_starts_nothing_twice() {
+fn new_supervisor_finds_running_tasks_and_starts_no_duplicates() {
     let mut job = spec(Count::Exactly(4));
     job.on_lost = replace_after(0);
     let mut world = World::new(&["a", "b"], job);
@@ -99,12 +99,12 @@ fn a_new_supervisor_finds_what_runs_and_starts_nothing_twice() {
 
 /// The version of the found tasks is unknown, so they are updated one at a time, without failures.
 #[test]
-fn what_runs_is_found_where_its_records_are_lost() {
+fn running_tasks_are_found_after_their_records_are_lost() {
     for answers_listings in [true, false] {
         let workers: &[&str] = if answers_listings { &["a", "b"] } else { &["a"] };
         let mut world = World::new(workers, spec(Count::Exactly(4)));
         let running = world.running(true);
-        world.fewest = 3;
+        world.running_min = 3;
         // A worker whose listing is late refuses the duplicate starts in the meantime.
         world.set_answers_listings(answers_listings);
         world.lose_records();
@@ -125,11 +125,11 @@ fn what_runs_is_found_where_its_records_are_lost() {
 }
 
 #[test]
-fn a_second_supervisor_for_a_moment_stops_and_starts_nothing() {
+fn brief_second_supervisor_stops_and_starts_nothing() {
     let mut world = World::new(&["a", "b", "c"], spec(Count::Exactly(3)));
     let (running, starts) = (world.running(true), world.starts.len());
     for _ in 0..3 {
-        world.rival();
+        world.second_supervisor();
         world.advance(seconds(60));
         assert_eq!(world.running(true), running);
         assert!(world.records.values().all(|record| record.state == InstanceState::Running));
@@ -145,19 +145,19 @@ fn a_second_supervisor_for_a_moment_stops_and_starts_nothing() {
 
 /// A task may be reported as lost before the worker report that shows the restart.
 #[test]
-fn a_loss_with_the_boot_of_a_worker_does_not_count_as_a_failure() {
+fn task_lost_in_a_worker_restart_does_not_count_as_a_failure() {
     for when in [RestartWhen::OnFailure, RestartWhen::Always] {
         let mut job = spec(Count::Exactly(1));
         (job.restart.when, job.restart.restarts_max) = (when, Some(0));
         let mut world = World::new(&["a", "b"], job);
         world.end_of(0, EndKind::Lost);
-        assert!(world.at(0).is_some(), "{when:?}");
+        assert!(world.node_of(0).is_some(), "{when:?}");
         assert_eq!((world.record(0).attempt, world.record(0).failures), (Attempt(2), 0));
     }
 }
 
 #[test]
-fn what_outlives_its_worker_is_started_nowhere_else_meanwhile() {
+fn task_that_survives_a_worker_restart_is_not_started_elsewhere() {
     let mut world = World::new(&["a", "b"], spec(Count::Exactly(2)));
     let before = world.running(false);
     world.lose("a");
@@ -169,13 +169,13 @@ fn what_outlives_its_worker_is_started_nowhere_else_meanwhile() {
 }
 
 #[test]
-fn a_start_that_never_reached_its_worker_is_no_failure_of_the_task() {
+fn start_that_never_reached_its_worker_does_not_count_as_a_failure() {
     for restarts_max in [Some(0), Some(1), None] {
         let mut job = spec(Count::PerNode);
         job.restart.restarts_max = restarts_max;
         let mut world = World::new(&[], job);
-        world.outcomes.extend([Outcome::Vanishes, Outcome::Vanishes, Outcome::Vanishes]);
-        world.come("a");
+        world.outcomes.extend([Outcome::RequestLost, Outcome::RequestLost, Outcome::RequestLost]);
+        world.join("a");
         world.advance(seconds(300));
         assert_eq!(world.running(true).len(), 1, "with {restarts_max:?} restarts");
         assert!(world.records.values().all(|record| record.failures == 0));
@@ -183,7 +183,7 @@ fn a_start_that_never_reached_its_worker_is_no_failure_of_the_task() {
 }
 
 #[test]
-fn that_an_earlier_boot_has_left_ends_nothing_of_this_one() {
+fn leave_of_an_earlier_boot_does_not_end_tasks_of_the_current_boot() {
     let mut world = World::new(&["a"], spec(Count::PerNode));
     world.leave("a", true);
     world.restart("a");
@@ -191,8 +191,8 @@ fn that_an_earlier_boot_has_left_ends_nothing_of_this_one() {
     let starts = world.starts.len();
     assert_eq!(world.running(true).len(), 1);
     world.events.clear();
-    world.take_over_behind("a");
-    world.back("a");
+    world.take_over_with_stale_boot("a");
+    world.reconnect("a");
     world.advance(seconds(60));
     assert_eq!((world.running(true).len(), world.starts.len()), (1, starts), "{:?}", world.events);
     let has_ended =
@@ -201,30 +201,30 @@ fn that_an_earlier_boot_has_left_ends_nothing_of_this_one() {
 }
 
 #[test]
-fn of_two_that_were_started_as_the_same_attempt_one_is_stopped() {
+fn duplicate_of_the_same_attempt_is_stopped() {
     let mut world = World::new(&["a", "b"], spec(Count::Exactly(1)));
     let own = world.record(0).clone();
-    let other = id(if world.at(0) == Some(id("a")) { "b" } else { "a" });
+    let other = id(if world.node_of(0) == Some(id("a")) { "b" } else { "a" });
     // A supervisor that was suspended starts the same attempt elsewhere, and its record has the same
     // revision.
     let task = TaskName(Bytes::from_static(b"rival"));
     let worker = world.worker(other.as_str());
     worker.tasks.insert(task.clone(), own.tag());
     let place = Place { node: other, generation: Generation::from_u64(worker.generation), task: Some(task) };
-    let rival = InstanceRecord { place: Some(place), ..own.clone() };
-    world.supervisor.handle_job(world.now, world.spec.clone(), [rival]).unwrap();
+    let conflicting = InstanceRecord { place: Some(place), ..own.clone() };
+    world.supervisor.handle_job(world.now, world.spec.clone(), [conflicting]).unwrap();
     world.advance(seconds(1));
-    assert_eq!((world.running(false).len(), world.at(0)), (1, own.place.map(|place| place.node)));
+    assert_eq!((world.running(false).len(), world.node_of(0)), (1, own.place.map(|place| place.node)));
 }
 
 /// Another supervisor started the extra task during a network partition, and its record did not survive.
 #[test]
-fn what_runs_without_a_record_is_found_and_stopped() {
+fn task_without_a_record_is_found_and_stopped() {
     for (own, unrecorded) in [(2, 1), (2, 2), (2, 3)] {
         let mut world = World::new(&["a", "b", "c"], spec(Count::Exactly(1)));
         world.end_of(0, EndKind::Killed);
         world.advance(seconds(60));
-        let (tag, here) = (world.record(0).tag(), world.at(0).unwrap());
+        let (tag, here) = (world.record(0).tag(), world.node_of(0).unwrap());
         assert_eq!(tag.attempt, Attempt(own));
         let other = id(if here == id("a") { "b" } else { "a" });
         // Suspend the one-attempt check, because only a periodic listing finds the duplicate.
@@ -240,9 +240,9 @@ fn what_runs_without_a_record_is_found_and_stopped() {
 /// Another control node supervised the job in the meantime, and started the same attempt on a different
 /// worker.
 #[test]
-fn a_late_answer_of_another_worker_says_nothing_of_the_present_task() {
+fn late_response_from_another_worker_does_not_affect_the_current_task() {
     let mut world = World::new(&["a", "b"], spec(Count::Exactly(1)));
-    let (own, here) = (world.record(0).clone(), world.at(0).unwrap());
+    let (own, here) = (world.record(0).clone(), world.node_of(0).unwrap());
     let other = id(if here == id("a") { "b" } else { "a" });
     let task = TaskName(Bytes::from_static(b"late"));
     world.set_answers_listings(true);
@@ -260,7 +260,7 @@ fn a_late_answer_of_another_worker_says_nothing_of_the_present_task() {
 /// Applications written for earlier versions do not pass the responding worker.
 #[test]
 #[allow(deprecated, reason = "tests the deprecated method")]
-fn an_answer_without_its_worker_is_that_of_the_worker_in_the_record() {
+fn response_without_a_worker_is_attributed_to_the_recorded_worker() {
     let mut world = World::new(&["a", "b"], spec(Count::Exactly(1)));
     let (own, task) = (world.record(0).clone(), TaskName(Bytes::from_static(b"answered")));
     let unknown = Tag { attempt: Attempt(9), ..own.tag() };
@@ -276,7 +276,7 @@ fn an_answer_without_its_worker_is_that_of_the_worker_in_the_record() {
 /// The supervisor lost the worker long ago. While it was suspended, the worker returned and ran tasks for
 /// another supervisor, and is now about to reconnect.
 #[test]
-fn a_supervisor_that_takes_over_gives_a_worker_the_time_to_end_its_tasks() {
+fn new_supervisor_waits_for_stop_after_from_the_takeover() {
     let mut job = spec(Count::Exactly(1));
     job.on_lost = LostPolicy::StopAfter(seconds(10));
     let mut world = World::new(&["a"], job);
@@ -286,9 +286,9 @@ fn a_supervisor_that_takes_over_gives_a_worker_the_time_to_end_its_tasks() {
     world.lose("a");
     world.advance(seconds(60));
     world.supervisor.handle_job(world.now, world.spec.clone(), records).unwrap();
-    world.come("b");
+    world.join("b");
     world.advance(seconds(5));
     assert_eq!((world.record(0).state, world.starts.len()), (InstanceState::Unknown, 1));
-    world.back("a");
-    assert_eq!((world.record(0).state, world.at(0)), (InstanceState::Running, Some(id("a"))));
+    world.reconnect("a");
+    assert_eq!((world.record(0).state, world.node_of(0)), (InstanceState::Running, Some(id("a"))));
 }

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
+mod capacity;
 mod codec;
 mod common;
 mod health;
@@ -9,6 +10,5 @@ mod losses;
 mod moves;
 mod outcomes;
 mod properties;
-mod room;
-mod stories;
+mod rules;
 mod updates;

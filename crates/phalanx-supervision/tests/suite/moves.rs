@@ -6,16 +6,16 @@ use phalanx_supervision::{Attempt, Count, EndKind, InstanceState, JobStatus, Los
 use crate::common::{Outcome, World, id, seconds, spec};
 
 #[test]
-fn a_stop_from_outside_is_neither_a_success_nor_a_failure() {
+fn external_stop_is_neither_a_success_nor_a_failure() {
     for when in [RestartWhen::Never, RestartWhen::OnFailure, RestartWhen::Always] {
         let mut job = spec(Count::Exactly(1));
         (job.restart.when, job.restart.restarts_max) = (when, Some(0));
         let mut world = World::new(&["a", "b"], job);
-        let first = world.at(0).unwrap();
+        let first = world.node_of(0).unwrap();
         world.advance(seconds(60));
         world.end_of(0, EndKind::Killed);
         assert!(
-            world.at(0).is_some_and(|node| node != first),
+            world.node_of(0).is_some_and(|node| node != first),
             "{when:?}: the task must restart at once on another worker"
         );
         assert_eq!((world.record(0).attempt, world.record(0).failures), (Attempt(2), 0));
@@ -23,10 +23,10 @@ fn a_stop_from_outside_is_neither_a_success_nor_a_failure() {
 }
 
 #[test]
-fn what_is_stopped_again_and_again_waits_longer_each_time() {
+fn repeated_external_stops_back_off() {
     let mut world = World::new(&["a", "b"], spec(Count::Exactly(1)));
     for _ in 0..600 {
-        if world.at(0).is_some() {
+        if world.node_of(0).is_some() {
             world.end_of(0, EndKind::Killed);
         }
         world.advance(seconds(1));
@@ -34,16 +34,16 @@ fn what_is_stopped_again_and_again_waits_longer_each_time() {
     assert!((5..15).contains(&world.starts.len()), "{} starts in ten minutes", world.starts.len());
     world.advance(seconds(600));
     world.end_of(0, EndKind::Killed);
-    assert!(world.at(0).is_some(), "a healthy run must reset the backoff");
+    assert!(world.node_of(0).is_some(), "a healthy run must reset the backoff");
 }
 
 #[test]
-fn a_worker_that_has_stopped_has_no_task_left_whatever_was_heard() {
-    for is_heard in [true, false] {
+fn tasks_of_a_worker_that_left_are_replaced_even_if_their_ends_were_not_reported() {
+    for reports_ends in [true, false] {
         let mut world = World::new(&["a", "b", "c"], spec(Count::Exactly(3)));
         world.set_may_replace(false);
-        world.leave("a", is_heard);
-        assert_eq!((world.running(true).len(), world.starts.len()), (3, 4), "ends reported: {is_heard}");
+        world.leave("a", reports_ends);
+        assert_eq!((world.running(true).len(), world.starts.len()), (3, 4), "ends reported: {reports_ends}");
         world.reboot("a");
         world.advance(seconds(60));
         assert_eq!((world.running(true).len(), world.starts.len()), (3, 4));
@@ -51,13 +51,13 @@ fn a_worker_that_has_stopped_has_no_task_left_whatever_was_heard() {
 }
 
 #[test]
-fn a_drain_starts_instances_elsewhere_before_it_stops_them() {
+fn drain_starts_the_new_task_before_it_stops_the_old_one() {
     let mut world = World::new(&["a"], spec(Count::Exactly(2)));
-    world.fewest = 2;
+    world.running_min = 2;
     world.drain("a");
     world.advance(seconds(60));
     assert_eq!((world.count_at("a"), world.starts.len()), (2, 2), "there is no other worker yet");
-    world.come("b");
+    world.join("b");
     world.advance(seconds(1));
     assert_eq!(
         (world.count_at("a"), world.count_at("b")),
@@ -72,16 +72,16 @@ fn a_drain_starts_instances_elsewhere_before_it_stops_them() {
     // A worker on standby accepts no new tasks, but keeps its current ones.
     world.worker("b").status = NodeStatus::Standby;
     world.report(&id("b"));
-    world.come("c");
+    world.join("c");
     world.advance(seconds(60));
     assert_eq!(world.count_at("b"), 2);
 }
 
 #[test]
-fn a_new_supervisor_goes_on_with_a_move() {
+fn new_supervisor_continues_a_move() {
     let mut world = World::new(&["a"], spec(Count::Exactly(1)));
-    world.fewest = 1;
-    world.come("b");
+    world.running_min = 1;
+    world.join("b");
     world.outcomes.push_back(Outcome::Refused);
     world.drain("a");
     world.advance(seconds(1));
@@ -98,28 +98,28 @@ fn a_new_supervisor_goes_on_with_a_move() {
 }
 
 #[test]
-fn what_cannot_start_elsewhere_goes_on_where_it_is() {
+fn task_that_cannot_start_elsewhere_keeps_running() {
     let mut world = World::new(&["a", "b"], spec(Count::Exactly(1)));
-    world.fewest = 1;
-    let first = world.at(0).unwrap();
+    world.running_min = 1;
+    let first = world.node_of(0).unwrap();
     world.outcomes.extend([Outcome::Refused; 50]);
     world.drain(first.as_str());
     world.advance(seconds(3_600));
     assert_eq!(world.running(false), [(Tag { attempt: Attempt(1), ..world.record(0).tag() }, first.clone())]);
     world.outcomes.clear();
     world.advance(seconds(600));
-    assert!(world.at(0).is_some_and(|node| node != first));
+    assert!(world.node_of(0).is_some_and(|node| node != first));
     assert_eq!(world.running(false).len(), 1);
 }
 
 #[test]
-fn what_must_not_run_twice_ends_before_it_moves() {
+fn stop_after_task_is_stopped_before_it_moves() {
     let mut job = spec(Count::Exactly(2));
     job.on_lost = LostPolicy::StopAfter(seconds(10));
     let mut world = World::new(&["a"], job);
-    world.fewest = 1;
+    world.running_min = 1;
     world.drain("a");
-    world.come("b");
+    world.join("b");
     world.advance(seconds(1));
     assert_eq!((world.count_at("a"), world.count_at("b")), (1, 1));
     world.advance(seconds(20));
@@ -127,9 +127,9 @@ fn what_must_not_run_twice_ends_before_it_moves() {
 }
 
 #[test]
-fn work_that_is_done_while_it_moves_is_not_done_again() {
+fn task_that_succeeds_during_a_move_is_not_repeated() {
     let mut world = World::new(&["a"], spec(Count::Exactly(1)));
-    world.come("b");
+    world.join("b");
     world.drain("a");
     world.advance(seconds(1));
     let (tag, node) = world.running(false).into_iter().find(|(_, node)| *node == id("a")).unwrap();
@@ -140,18 +140,18 @@ fn work_that_is_done_while_it_moves_is_not_done_again() {
 }
 
 #[test]
-fn a_drain_lets_work_that_is_never_started_again_come_to_its_end() {
+fn drain_lets_a_task_without_restarts_finish() {
     let mut job = spec(Count::Exactly(1));
     job.restart.when = RestartWhen::Never;
     let mut world = World::new(&["a"], job);
-    world.come("b");
+    world.join("b");
     world.drain("a");
     world.advance(seconds(600));
-    assert_eq!((world.at(0), world.starts.len()), (Some(id("a")), 1));
+    assert_eq!((world.node_of(0), world.starts.len()), (Some(id("a")), 1));
 }
 
 #[test]
-fn what_runs_beside_an_object_stays_though_the_object_goes() {
+fn task_placed_near_an_object_stays_when_the_object_moves() {
     const WITH_OBJECT: &str = "fit,films;phalanx.near=films/a";
     for (count, expected) in [(Count::Exactly(1), [1, 0]), (Count::PerNode, [1, 1])] {
         let mut job = spec(count);

@@ -18,7 +18,7 @@ fn restarting(count: Count, when: RestartWhen) -> JobSpec {
 }
 
 #[test]
-fn a_success_is_no_failure() {
+fn success_does_not_count_as_a_failure() {
     let mut job = restarting(Count::Exactly(1), RestartWhen::Always);
     job.restart.restarts_max = Some(1);
     let mut world = World::new(&["a"], job);
@@ -43,18 +43,18 @@ fn only_a_long_run_resets_the_backoff() {
         for failure in 0..20 {
             world.end_of(0, EndKind::Failed);
             world.advance(seconds(15));
-            assert!(failure < 4 || world.at(0).is_none(), "failure {failure} was restarted early");
+            assert!(failure < 4 || world.node_of(0).is_none(), "failure {failure} was restarted early");
             world.advance(seconds(6));
         }
         world.advance(seconds(31));
         world.end_of(0, EndKind::Failed);
         world.advance(seconds(2));
-        assert_eq!(world.at(0), Some(id("a")));
+        assert_eq!(world.node_of(0), Some(id("a")));
     }
 }
 
 #[test]
-fn a_job_has_failed_when_all_instances_have_ended_and_a_retry_repeats_only_the_failed_ones() {
+fn job_fails_when_all_instances_have_ended_and_retry_repeats_only_the_failed_ones() {
     let mut world = World::new(&["a"], restarting(Count::Exactly(2), RestartWhen::Never));
     world.end_of(0, EndKind::Failed);
     assert_eq!(world.state(), JobState::Degraded);
@@ -72,10 +72,10 @@ fn a_job_has_failed_when_all_instances_have_ended_and_a_retry_repeats_only_the_f
 }
 
 #[test]
-fn the_state_shows_a_lost_worker_and_a_count_of_zero() {
+fn job_state_reflects_a_lost_worker_and_a_count_of_zero() {
     let mut world = World::new(&[], spec(Count::Exactly(1)));
     assert_eq!(world.state(), JobState::Placing);
-    world.come("a");
+    world.join("a");
     world.advance(seconds(1));
     world.lose("a");
     world.advance(seconds(1));
@@ -84,23 +84,23 @@ fn the_state_shows_a_lost_worker_and_a_count_of_zero() {
     assert_eq!(world.state(), JobState::Placed);
     world.change(|spec| spec.stopped = true);
     assert_eq!(world.state(), JobState::Stopping);
-    world.back("a");
+    world.reconnect("a");
     assert_eq!(world.state(), JobState::Stopped);
 }
 
 #[test]
 fn a_start_that_never_arrived_is_repeated_even_without_restarts() {
     let mut world = World::new(&["a"], restarting(Count::Exactly(0), RestartWhen::Never));
-    world.outcomes.push_back(Outcome::Vanishes);
+    world.outcomes.push_back(Outcome::RequestLost);
     world.change(|spec| spec.count = Count::Exactly(1));
     world.advance(seconds(2));
-    assert_eq!(world.at(0), Some(id("a")));
+    assert_eq!(world.node_of(0), Some(id("a")));
 }
 
 #[test]
 fn an_unanswered_start_takes_the_outcome_that_the_worker_remembers() {
     let mut world = World::new(&["a"], spec(Count::Exactly(0)));
-    world.outcomes.push_back(Outcome::Vanishes);
+    world.outcomes.push_back(Outcome::RequestLost);
     world.set_answers_listings(false);
     world.change(|spec| spec.count = Count::Exactly(1));
     let tag = world.record(0).tag();
@@ -117,7 +117,7 @@ fn an_unanswered_start_takes_the_outcome_that_the_worker_remembers() {
 #[test]
 fn a_new_supervisor_waits_for_a_start_that_the_previous_one_may_still_deliver() {
     let mut world = World::new(&["a"], restarting(Count::Exactly(0), RestartWhen::Never));
-    world.outcomes.push_back(Outcome::Vanishes);
+    world.outcomes.push_back(Outcome::RequestLost);
     world.set_answers_listings(false);
     world.change(|spec| spec.count = Count::Exactly(1));
     world.set_answers_listings(true);
@@ -125,13 +125,13 @@ fn a_new_supervisor_waits_for_a_start_that_the_previous_one_may_still_deliver() 
     world.advance(seconds(19));
     assert_eq!(world.starts.len(), 1);
     world.advance(seconds(4));
-    assert_eq!(world.at(0), Some(id("a")));
+    assert_eq!(world.node_of(0), Some(id("a")));
 }
 
 #[test]
 fn a_task_without_restarts_is_not_repeated_when_its_worker_leaves_without_reporting_the_outcome() {
     let mut world = World::new(&["a", "b"], restarting(Count::Exactly(1), RestartWhen::Never));
-    let worker = world.at(0).unwrap();
+    let worker = world.node_of(0).unwrap();
     world.leave(worker.as_str(), false);
     world.advance(seconds(60));
     assert_eq!((world.state(), world.starts.len()), (JobState::Failed, 1));
@@ -153,7 +153,7 @@ fn a_per_node_success_survives_a_failover_while_its_worker_is_away() {
 }
 
 #[test]
-fn a_per_node_job_does_not_miss_workers_that_are_drained_or_have_left() {
+fn per_node_job_is_not_degraded_by_drained_or_departed_workers() {
     let mut world = World::new(&["a", "b"], spec(Count::PerNode));
     world.drain("b");
     let (tag, node) = world.running(true).remove(1);
@@ -173,13 +173,13 @@ fn a_per_node_job_does_not_miss_workers_that_are_drained_or_have_left() {
 fn the_tasks_of_a_revoked_worker_move_but_do_not_overlap_under_stop_after() {
     for (on_lost, waits) in [(LostPolicy::Keep, 0), (LostPolicy::StopAfter(seconds(10)), 54)] {
         let mut world = World::new(&["a"], JobSpec { on_lost, ..spec(Count::Exactly(1)) });
-        world.come("b");
+        world.join("b");
         world.supervisor.handle_revoked(world.now, BTreeSet::from([id("a")]));
         world.lose("a");
         world.advance(seconds(waits));
-        assert_eq!(world.at(0).is_some(), waits == 0);
+        assert_eq!(world.node_of(0).is_some(), waits == 0);
         world.advance(seconds(2));
-        assert_eq!(world.at(0), Some(id("b")));
+        assert_eq!(world.node_of(0), Some(id("b")));
     }
 }
 
@@ -202,7 +202,7 @@ fn a_job_has_not_failed_while_the_old_attempt_of_a_failed_move_is_running() {
     let mut job = spec(Count::Exactly(1));
     job.restart.restarts_max = Some(0);
     let mut world = World::new(&["a"], job);
-    world.come("b");
+    world.join("b");
     world.drain("a");
     world.advance(seconds(1));
     world.end(&world.record(0).tag(), &id("b"), EndKind::Failed);

@@ -17,9 +17,9 @@ const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 
 #[derive(Debug, Clone, Copy)]
 enum Step {
-    Come(usize),
+    Join(usize),
     Lose(usize),
-    Back(usize),
+    Reconnect(usize),
     Reboot(usize),
     /// The worker's process restarts, and its tasks keep running.
     Restart(usize),
@@ -29,10 +29,10 @@ enum Step {
     Ready(usize),
     Remove(usize),
     Status(usize, NodeStatus),
-    Fit(usize, bool),
+    Eligible(usize, bool),
     End(usize, EndKind),
     /// A task ends on a disconnected worker.
-    EndUnheard(usize),
+    EndUnreported(usize),
     NextStart(Outcome),
     Scale(u32),
     Version(u8),
@@ -42,7 +42,7 @@ enum Step {
     Stops(bool),
     Records(bool),
     TakeOver,
-    Rival,
+    SecondSupervisor,
     Advance(u64),
 }
 
@@ -62,23 +62,23 @@ fn step() -> impl Strategy<Value = Step> {
     let outcome = prop_oneof![
         Just(Outcome::Runs),
         Just(Outcome::Refused),
-        Just(Outcome::RunsUnheard),
-        Just(Outcome::Vanishes)
+        Just(Outcome::ResponseLost),
+        Just(Outcome::RequestLost)
     ];
     prop_oneof![
-        2 => name().prop_map(Step::Come),
+        2 => name().prop_map(Step::Join),
         3 => name().prop_map(Step::Lose),
-        3 => name().prop_map(Step::Back),
+        3 => name().prop_map(Step::Reconnect),
         2 => name().prop_map(Step::Reboot),
         1 => name().prop_map(Step::Restart),
-        2 => (name(), any::<bool>()).prop_map(|(name, is_heard)| Step::Leave(name, is_heard)),
+        2 => (name(), any::<bool>()).prop_map(|(name, reports_ends)| Step::Leave(name, reports_ends)),
         2 => name().prop_map(Step::Drain),
         1 => name().prop_map(Step::Ready),
         1 => name().prop_map(Step::Remove),
         2 => (name(), status).prop_map(|(name, status)| Step::Status(name, status)),
-        2 => (name(), any::<bool>()).prop_map(|(name, is_fit)| Step::Fit(name, is_fit)),
+        2 => (name(), any::<bool>()).prop_map(|(name, is_eligible)| Step::Eligible(name, is_eligible)),
         4 => (0..8_usize, kind).prop_map(|(task, kind)| Step::End(task, kind)),
-        1 => (0..8_usize).prop_map(Step::EndUnheard),
+        1 => (0..8_usize).prop_map(Step::EndUnreported),
         4 => outcome.prop_map(Step::NextStart),
         2 => (0..6_u32).prop_map(Step::Scale),
         2 => (0..4_u8).prop_map(Step::Version),
@@ -88,7 +88,7 @@ fn step() -> impl Strategy<Value = Step> {
         1 => any::<bool>().prop_map(Step::Stops),
         2 => any::<bool>().prop_map(Step::Records),
         2 => Just(Step::TakeOver),
-        2 => Just(Step::Rival),
+        2 => Just(Step::SecondSupervisor),
         6 => (0..40_u64).prop_map(Step::Advance),
     ]
 }
@@ -115,12 +115,12 @@ fn policies() -> impl Strategy<Value = (LostPolicy, UpdatePolicy, RestartPolicy)
 fn apply(world: &mut World, step: Step) {
     let known = |world: &World, name: usize| world.workers.contains_key(&id(NAMES[name]));
     match step {
-        Step::Come(name) => world.come(NAMES[name]),
+        Step::Join(name) => world.join(NAMES[name]),
         Step::Lose(name) if known(world, name) => world.lose(NAMES[name]),
-        Step::Back(name) if known(world, name) => world.back(NAMES[name]),
+        Step::Reconnect(name) if known(world, name) => world.reconnect(NAMES[name]),
         Step::Reboot(name) if known(world, name) => world.reboot(NAMES[name]),
         Step::Restart(name) if known(world, name) => world.restart(NAMES[name]),
-        Step::Leave(name, is_heard) if known(world, name) => world.leave(NAMES[name], is_heard),
+        Step::Leave(name, reports_ends) if known(world, name) => world.leave(NAMES[name], reports_ends),
         Step::Drain(name) if known(world, name) => world.drain(NAMES[name]),
         Step::Ready(name) if known(world, name) => world.ready(NAMES[name]),
         Step::Remove(name) if known(world, name) => world.remove(NAMES[name]),
@@ -128,18 +128,18 @@ fn apply(world: &mut World, step: Step) {
             world.worker(NAMES[name]).status = status;
             world.report(&id(NAMES[name]));
         }
-        Step::Fit(name, is_fit) if known(world, name) => {
-            world.worker(NAMES[name]).labels = if is_fit { "fit".into() } else { String::new() };
+        Step::Eligible(name, is_eligible) if known(world, name) => {
+            world.worker(NAMES[name]).labels = if is_eligible { "fit".into() } else { String::new() };
             world.report(&id(NAMES[name]));
         }
-        Step::End(place, kind) => {
-            if let Some((tag, node)) = world.running(true).get(place).cloned() {
+        Step::End(index, kind) => {
+            if let Some((tag, node)) = world.running(true).get(index).cloned() {
                 world.end(&tag, &node, kind);
             }
         }
-        Step::EndUnheard(place) => {
+        Step::EndUnreported(index) => {
             let lost = world.running(false).into_iter().filter(|(_, node)| !world.workers[node].is_connected);
-            if let Some((tag, node)) = lost.collect::<Vec<_>>().get(place).cloned() {
+            if let Some((tag, node)) = lost.collect::<Vec<_>>().get(index).cloned() {
                 world.end(&tag, &node, EndKind::Succeeded);
             }
         }
@@ -154,21 +154,21 @@ fn apply(world: &mut World, step: Step) {
         Step::Stops(obeys) => world.set_obeys_stops(obeys),
         Step::Records(holds) => world.set_holds_records(holds),
         Step::TakeOver => world.take_over(),
-        Step::Rival => world.rival(),
+        Step::SecondSupervisor => world.second_supervisor(),
         Step::Advance(time) => world.advance(seconds(time)),
         _ => {}
     }
 }
 
 /// Clears all faults, and applies a working version of the job.
-fn mend(world: &mut World) {
+fn heal(world: &mut World) {
     world.outcomes.clear();
     world.set_answers_listings(true);
     world.set_holds_records(false);
     world.set_obeys_stops(true);
     world.set_may_replace(true);
     for name in NAMES {
-        world.come(name);
+        world.join(name);
         let worker = world.worker(name);
         (worker.status, worker.labels, worker.is_connected) = (NodeStatus::Ready, "fit".into(), true);
         world.report(&id(name));
@@ -177,14 +177,14 @@ fn mend(world: &mut World) {
     world.advance(seconds(300));
 }
 
-fn holds(count: Count, policies: (LostPolicy, UpdatePolicy, RestartPolicy), steps: Vec<Step>) {
+fn check_convergence(count: Count, policies: (LostPolicy, UpdatePolicy, RestartPolicy), steps: Vec<Step>) {
     let mut job = spec(count);
     (job.on_lost, job.update, job.restart) = policies;
     let mut world = World::new(&NAMES[..3], job);
     for step in steps {
         apply(&mut world, step);
     }
-    mend(&mut world);
+    heal(&mut world);
     let running = world.running(false);
     let wanted = match world.spec.count {
         Count::Exactly(count) => count as usize,
@@ -202,21 +202,21 @@ fn holds(count: Count, policies: (LostPolicy, UpdatePolicy, RestartPolicy), step
     let (actions, events, listings) = (world.actions, world.events.len(), world.listings);
     world.advance(ROUND_MIN * 30);
     assert_eq!((world.actions, world.events.len()), (actions, events), "{:?}", world.events.last());
-    let asked = world.listings - listings;
-    assert!(asked <= 31 * world.workers.len(), "{asked} listings in 30 rounds");
+    let new_listings = world.listings - listings;
+    assert!(new_listings <= 31 * world.workers.len(), "{new_listings} listings in 30 rounds");
 }
 
 /// An external event that the job did not request.
 #[derive(Debug, Clone, Copy)]
-enum Visit {
+enum Disruption {
     /// A worker is drained until it is empty. It then optionally stops, and becomes ready again.
     Drain {
         worker: usize,
         stops: bool,
-        is_heard: bool,
+        reports_ends: bool,
     },
     /// A worker is drained, and the supervisor fails over after `after` seconds.
-    TakenOver {
+    DrainWithFailover {
         worker: usize,
         after: u64,
     },
@@ -224,82 +224,82 @@ enum Visit {
     Stop(usize),
     Leave {
         worker: usize,
-        is_heard: bool,
+        reports_ends: bool,
     },
     Advance(u64),
 }
 
-fn visit() -> impl Strategy<Value = Visit> {
+fn disruption() -> impl Strategy<Value = Disruption> {
     let worker = || 0..NAMES.len();
     prop_oneof![
         3 => (worker(), any::<bool>(), any::<bool>())
-            .prop_map(|(worker, stops, is_heard)| Visit::Drain { worker, stops, is_heard }),
-        2 => (worker(), 0..12_u64).prop_map(|(worker, after)| Visit::TakenOver { worker, after }),
-        1 => (0..8_usize).prop_map(Visit::Stop),
-        1 => (worker(), any::<bool>()).prop_map(|(worker, is_heard)| Visit::Leave { worker, is_heard }),
-        2 => (0..20_u64).prop_map(Visit::Advance),
+            .prop_map(|(worker, stops, reports_ends)| Disruption::Drain { worker, stops, reports_ends }),
+        2 => (worker(), 0..12_u64).prop_map(|(worker, after)| Disruption::DrainWithFailover { worker, after }),
+        1 => (0..8_usize).prop_map(Disruption::Stop),
+        1 => (worker(), any::<bool>()).prop_map(|(worker, reports_ends)| Disruption::Leave { worker, reports_ends }),
+        2 => (0..20_u64).prop_map(Disruption::Advance),
     ]
 }
 
 /// Applies a disruption. During a drain, at least `running_min` instances must be running at all times.
-fn visited(world: &mut World, visit: Visit, fewest: usize) {
+fn disrupt(world: &mut World, disruption: Disruption, running_min: usize) {
     let empty = |world: &mut World, name: &str| {
         world.advance(seconds(300));
         assert_eq!(world.count_at(name), 0, "{:#?}", world.records);
     };
-    match visit {
-        Visit::Drain { worker, stops, is_heard } => {
-            world.fewest = fewest;
+    match disruption {
+        Disruption::Drain { worker, stops, reports_ends } => {
+            world.running_min = running_min;
             let name = NAMES[worker];
             world.drain(name);
             empty(world, name);
             if stops {
-                world.leave(name, is_heard);
+                world.leave(name, reports_ends);
                 world.restart(name);
             }
             world.ready(name);
         }
-        Visit::TakenOver { worker, after } => {
-            world.fewest = fewest;
+        Disruption::DrainWithFailover { worker, after } => {
+            world.running_min = running_min;
             world.drain(NAMES[worker]);
             world.advance(seconds(after));
             world.take_over();
             empty(world, NAMES[worker]);
             world.ready(NAMES[worker]);
         }
-        Visit::Stop(place) => {
-            world.fewest = 0;
-            if let Some((tag, node)) = world.running(true).get(place).cloned() {
+        Disruption::Stop(index) => {
+            world.running_min = 0;
+            if let Some((tag, node)) = world.running(true).get(index).cloned() {
                 world.end(&tag, &node, EndKind::Killed);
             }
         }
-        Visit::Leave { worker, is_heard } => {
-            world.fewest = 0;
-            world.leave(NAMES[worker], is_heard);
+        Disruption::Leave { worker, reports_ends } => {
+            world.running_min = 0;
+            world.leave(NAMES[worker], reports_ends);
             world.advance(seconds(3));
             world.restart(NAMES[worker]);
         }
-        Visit::Advance(time) => world.advance(seconds(time)),
+        Disruption::Advance(time) => world.advance(seconds(time)),
     }
     // Wait for the backoff after repeated stops to end.
-    world.fewest = 0;
+    world.running_min = 0;
     world.advance(seconds(60));
 }
 
-fn stays(
+fn check_availability(
     count: usize,
     policies: (LostPolicy, UpdatePolicy, RestartPolicy),
     stopped_as: EndKind,
-    visits: Vec<Visit>,
+    disruptions: Vec<Disruption>,
 ) {
     let mut job = spec(Count::Exactly(count as u32));
     (job.on_lost, job.update, job.restart) = policies;
-    let fewest = count.saturating_sub(job.update.max_parallel as usize);
+    let running_min = count.saturating_sub(job.update.max_parallel as usize);
     let may_overlap = !matches!(job.on_lost, LostPolicy::StopAfter(_));
     let mut world = World::new(&NAMES, job);
     world.stopped_as = stopped_as;
-    for visit in visits {
-        visited(&mut world, visit, if may_overlap { count } else { fewest });
+    for disruption in disruptions {
+        disrupt(&mut world, disruption, if may_overlap { count } else { running_min });
         assert_eq!(world.running(false).len(), count, "{:#?}", world.records);
         assert!(
             world
@@ -319,30 +319,30 @@ proptest! {
     })]
 
     #[test]
-    fn so_many_as_were_asked_for(
+    fn job_converges_to_its_count(
         count in 0..5_u32, policies in policies(), steps in prop::collection::vec(step(), 0..60)
     ) {
-        holds(Count::Exactly(count), policies, steps);
+        check_convergence(Count::Exactly(count), policies, steps);
     }
 
     /// An external stop never costs the job an instance, and a drain never takes down more instances than the
     /// update policy allows.
     #[test]
-    fn a_job_stays_whoever_stops_its_tasks(
+    fn job_keeps_its_count_despite_external_stops(
         count in 1..6_usize,
         policies in policies(),
         is_final in any::<bool>(),
         stopped_as in prop_oneof![Just(EndKind::Killed), Just(EndKind::Succeeded)],
-        visits in prop::collection::vec(visit(), 0..12),
+        disruptions in prop::collection::vec(disruption(), 0..12),
     ) {
         let (lost, update, restart) = policies;
         // With `is_final`, a task that ended on its own would not be restarted.
         let (when, restarts_max) = if is_final { (RestartWhen::OnFailure, Some(0)) } else { (restart.when, None) };
-        stays(count, (lost, update, RestartPolicy { when, restarts_max, ..restart }), stopped_as, visits);
+        check_availability(count, (lost, update, RestartPolicy { when, restarts_max, ..restart }), stopped_as, disruptions);
     }
 
     #[test]
-    fn one_on_each_node(policies in policies(), steps in prop::collection::vec(step(), 0..60)) {
-        holds(Count::PerNode, policies, steps);
+    fn per_node_job_converges_to_one_task_on_each_worker(policies in policies(), steps in prop::collection::vec(step(), 0..60)) {
+        check_convergence(Count::PerNode, policies, steps);
     }
 }

@@ -42,7 +42,7 @@ fn an_update_lasts_until_its_last_instance_has_been_healthy_for_long_enough() {
 fn a_rollback_replaces_only_the_unhealthy_instance() {
     for fails_over in [false, true] {
         let mut world = World::new(&["a", "b"], checked(3));
-        world.fewest = 2;
+        world.running_min = 2;
         apply(&mut world, "2");
         world.advance(seconds(30));
         if fails_over {
@@ -79,7 +79,7 @@ fn an_unhealthy_version_does_not_spread_when_workers_or_the_supervisor_come_and_
         for away in [2, 30] {
             world.lose(name);
             world.advance(seconds(away));
-            world.back(name);
+            world.reconnect(name);
             world.advance(seconds(5));
         }
         world.reboot(name);
@@ -134,7 +134,7 @@ fn an_update_waits_for_an_old_instance_on_a_lost_worker_without_pausing() {
     apply(&mut world, "2");
     world.advance(seconds(3_600));
     assert_eq!((world.running_bodies().as_str(), world.state()), ("12", JobState::Degraded));
-    world.back("a");
+    world.reconnect("a");
     world.advance(seconds(15));
     assert_eq!((world.running_bodies().as_str(), world.state()), ("22", JobState::Placed));
     assert_eq!(world.records[&(world.spec.name.clone(), InstanceName::Node(id("a")))].task_version, 2);
@@ -150,7 +150,7 @@ fn a_different_task_is_rolled_out_whatever_its_version_number() {
             world.advance(seconds(30));
         }
         world.spec = JobSpec { version, task_version, body: Bytes::from_static(b"x"), ..world.spec.clone() };
-        world.fewest = 1;
+        world.running_min = 1;
         if fails_over {
             world.take_over()
         } else {
@@ -179,7 +179,7 @@ fn a_new_stop_after_replaces_the_running_tasks_and_is_not_assumed_for_those_on_l
     for fails_over in [false, true] {
         let mut world = World::new(&["a", "b", "c"], spec(Count::Exactly(3)));
         world.end_of(0, EndKind::Succeeded);
-        let lost = world.at(1).unwrap();
+        let lost = world.node_of(1).unwrap();
         world.lose(lost.as_str());
         let on_lost = LostPolicy::StopAfter(seconds(5));
         world.spec = JobSpec { on_lost, ..world.spec.clone() }.after(&world.spec);
@@ -191,7 +191,7 @@ fn a_new_stop_after_replaces_the_running_tasks_and_is_not_assumed_for_those_on_l
         world.advance(seconds(300));
         let attempts = |world: &World| [0, 1, 2].map(|index| world.record(index).attempt.0);
         assert_eq!(attempts(&world), [1, 1, 2]);
-        world.back(lost.as_str());
+        world.reconnect(lost.as_str());
         world.advance(seconds(15));
         assert_eq!((attempts(&world), world.state()), ([1, 2, 2], JobState::Placed));
     }

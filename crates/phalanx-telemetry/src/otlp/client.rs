@@ -18,7 +18,7 @@ use rustls::{ClientConfig, RootCertStore};
 use super::Variables;
 
 /// The maximum size of a collector's response, which only reports how many spans were rejected and why.
-const ANSWER_BYTES_MAX: usize = 64 << 10;
+const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
 /// The environment variables that name the CA certificates for verifying the collector.
 const CERTIFICATES: [&str; 2] = ["OTEL_EXPORTER_OTLP_TRACES_CERTIFICATE", "OTEL_EXPORTER_OTLP_CERTIFICATE"];
@@ -63,8 +63,8 @@ impl Client {
         let mut roots = RootCertStore::empty();
         if endpoint.starts_with("https:") {
             let named = CERTIFICATES.iter().find_map(|name| variables.get(*name)).map(PathBuf::from);
-            let of_system = || SYSTEM_CERTIFICATES.iter().map(PathBuf::from).find(|path| path.exists());
-            if let Some(path) = named.or_else(of_system) {
+            let system_bundle = || SYSTEM_CERTIFICATES.iter().map(PathBuf::from).find(|path| path.exists());
+            if let Some(path) = named.or_else(system_bundle) {
                 roots = certificates(&path)?;
             }
         }
@@ -91,13 +91,16 @@ fn headers(variables: &Variables) -> HeaderMap {
     let given = HEADERS.iter().find_map(|name| variables.get(*name)).map_or("", String::as_str);
     let header = |entry: &str| {
         let (name, value) = entry.split_once('=')?;
-        Some((name.trim().parse::<HeaderName>().ok()?, HeaderValue::from_bytes(&decoded(value.trim())).ok()?))
+        Some((
+            name.trim().parse::<HeaderName>().ok()?,
+            HeaderValue::from_bytes(&percent_decode(value.trim())).ok()?,
+        ))
     };
     given.split(',').filter_map(header).collect()
 }
 
 /// Decodes percent-escapes such as `%20`.
-fn decoded(text: &str) -> Vec<u8> {
+fn percent_decode(text: &str) -> Vec<u8> {
     let (mut bytes, mut rest) = (Vec::with_capacity(text.len()), text.as_bytes());
     while let Some((first, others)) = rest.split_first() {
         let digits = others.first_chunk::<2>().filter(|_| *first == b'%');
@@ -110,7 +113,7 @@ fn decoded(text: &str) -> Vec<u8> {
 }
 
 fn certificates(path: &PathBuf) -> Result<RootCertStore, ClientError> {
-    let fail = |words: String| ClientError::Certificates { path: path.display().to_string(), words };
+    let fail = |reason: String| ClientError::Certificates { path: path.display().to_string(), words: reason };
     let pem = fs::read(path).map_err(|error| fail(error.to_string()))?;
     let mut roots = RootCertStore::empty();
     // A system bundle may contain certificates that rustls cannot parse.
@@ -125,17 +128,17 @@ fn certificates(path: &PathBuf) -> Result<RootCertStore, ClientError> {
 #[async_trait]
 impl HttpClient for Client {
     async fn send_bytes(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
-        let mut answer = self.0.execute(request.try_into()?).await?;
+        let mut incoming = self.0.execute(request.try_into()?).await?;
         let mut body = BytesMut::new();
-        while let Some(chunk) = answer.chunk().await? {
-            if body.len() + chunk.len() > ANSWER_BYTES_MAX {
+        while let Some(chunk) = incoming.chunk().await? {
+            if body.len() + chunk.len() > RESPONSE_BYTES_MAX {
                 return Err("the collector's response is too large".into());
             }
             body.extend_from_slice(&chunk);
         }
         let mut response = Response::new(body.freeze());
-        *response.status_mut() = answer.status();
-        *response.headers_mut() = answer.headers().clone();
+        *response.status_mut() = incoming.status();
+        *response.headers_mut() = incoming.headers().clone();
         Ok(response)
     }
 }

@@ -19,12 +19,12 @@ pub(super) struct Collector {
     pub(super) delay: Duration,
     pub(super) dropped: Dropped,
     /// Notified when the exporter is closed.
-    pub(super) last: Arc<Notify>,
+    pub(super) shutdown: Arc<Notify>,
 }
 
 /// The state that keeps warnings about dropped spans from repeating.
 #[derive(Default)]
-struct Told {
+struct LogState {
     /// The number of dropped spans at the last log message.
     dropped: u64,
     /// Whether an outage was logged and has not ended yet.
@@ -34,15 +34,15 @@ struct Told {
 impl Collector {
     /// Exports batches until shutdown, and then flushes the queue.
     pub(super) async fn run(self, mut spans: mpsc::Receiver<SpanData>) {
-        let (mut told, mut goes_on) = (Told::default(), true);
-        while goes_on {
+        let (mut logged, mut is_running) = (LogState::default(), true);
+        while is_running {
             let mut batch = Vec::new();
-            goes_on = tokio::select! {
+            is_running = tokio::select! {
                 biased;
-                () = self.last.notified() => false,
-                goes_on = self.gather(&mut spans, &mut batch) => goes_on,
+                () = self.shutdown.notified() => false,
+                is_running = self.gather(&mut spans, &mut batch) => is_running,
             };
-            self.send(batch, &mut told).await;
+            self.send(batch, &mut logged).await;
         }
         spans.close();
         loop {
@@ -50,7 +50,7 @@ impl Collector {
             if spans.recv_many(&mut batch, self.batch_max).await == 0 {
                 return;
             }
-            self.send(batch, &mut told).await;
+            self.send(batch, &mut logged).await;
         }
     }
 
@@ -70,33 +70,33 @@ impl Collector {
         true
     }
 
-    async fn send(&self, batch: Vec<SpanData>, told: &mut Told) {
+    async fn send(&self, batch: Vec<SpanData>, logged: &mut LogState) {
         if batch.is_empty() {
             return;
         }
         let spans = batch.len();
-        let taken = self.exporter.export(batch).await;
-        if taken.is_err() {
-            self.dropped.note(spans);
+        let result = self.exporter.export(batch).await;
+        if result.is_err() {
+            self.dropped.add(spans);
         }
         let (collector, dropped) = (&self.endpoint, self.dropped.count());
-        match taken {
-            Err(error) if !told.is_outage => {
+        match result {
+            Err(error) if !logged.is_outage => {
                 tracing::warn!(collector, %error, dropped, "cannot export spans to the collector; dropping them until it recovers");
-                told.is_outage = true;
+                logged.is_outage = true;
             }
             Err(_) => {}
-            Ok(()) if told.is_outage => {
+            Ok(()) if logged.is_outage => {
                 tracing::info!(collector, dropped, "the collector accepts spans again");
-                *told = Told { dropped, is_outage: false };
+                *logged = LogState { dropped, is_outage: false };
             }
-            Ok(()) if dropped > 0 && told.dropped == 0 => {
+            Ok(()) if dropped > 0 && logged.dropped == 0 => {
                 tracing::warn!(
                     collector,
                     dropped,
                     "spans are produced faster than the collector accepts them; some are dropped"
                 );
-                told.dropped = dropped;
+                logged.dropped = dropped;
             }
             Ok(()) => {}
         }

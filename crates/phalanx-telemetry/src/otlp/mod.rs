@@ -35,8 +35,8 @@ pub struct Otlp {
     provider: SdkTracerProvider,
     dropped: Dropped,
     /// Signals the export task to flush the queue and stop.
-    last: Arc<Notify>,
-    sending: JoinHandle<()>,
+    shutdown: Arc<Notify>,
+    export_task: JoinHandle<()>,
 }
 
 /// An error from setting up the export to a configured collector.
@@ -132,9 +132,9 @@ impl Otlp {
         let resource = resource(&variables, attributes);
         exporter.set_resource(&resource);
 
-        let size = |(name, usual): (&str, usize)| {
+        let size = |(name, default): (&str, usize)| {
             let given = variables.get(name).and_then(|value| value.parse().ok());
-            given.map_or(usual, NonZeroUsize::get)
+            given.map_or(default, NonZeroUsize::get)
         };
         let (sender, spans) = mpsc::channel(size(QUEUE).min(QUEUE_MAX));
         let dropped = Dropped::default();
@@ -143,16 +143,16 @@ impl Otlp {
             .with_resource(resource)
             .with_span_processor(Queue::new(sender, dropped.clone()))
             .build();
-        let last = Arc::<Notify>::default();
+        let shutdown = Arc::<Notify>::default();
         let collector = Collector {
             exporter,
             endpoint,
             batch_max: size(BATCH),
             delay: Duration::from_millis(size(DELAY) as u64),
             dropped: dropped.clone(),
-            last: last.clone(),
+            shutdown: shutdown.clone(),
         };
-        Ok(Some(Self { provider, dropped, last, sending: tokio::spawn(collector.run(spans)) }))
+        Ok(Some(Self { provider, dropped, shutdown, export_task: tokio::spawn(collector.run(spans)) }))
     }
 
     /// Returns the tracer to pass to a node's builder.
@@ -175,11 +175,11 @@ impl Otlp {
     }
 
     /// Exports the queued spans, waiting at most `flush_timeout`. Spans that end later are dropped.
-    pub async fn close(self, patience: Duration) {
-        let Self { last, sending, .. } = self;
-        last.notify_one();
-        let abort = sending.abort_handle();
-        if timeout(patience, sending).await.is_err() {
+    pub async fn close(self, flush_timeout: Duration) {
+        let Self { shutdown, export_task, .. } = self;
+        shutdown.notify_one();
+        let abort = export_task.abort_handle();
+        if timeout(flush_timeout, export_task).await.is_err() {
             abort.abort();
         }
     }
@@ -193,14 +193,14 @@ fn endpoint(variables: &Variables) -> Result<Option<String>, OtlpError> {
     if is("OTEL_SDK_DISABLED", "true") || is("OTEL_TRACES_EXPORTER", "none") {
         return Ok(None);
     }
-    let of_all = || Some(format!("{}/v1/traces", variables.get(ENDPOINT)?.trim_end_matches('/')));
-    let Some(endpoint) = variables.get(TRACES_ENDPOINT).cloned().or_else(of_all) else { return Ok(None) };
+    let from_base = || Some(format!("{}/v1/traces", variables.get(ENDPOINT)?.trim_end_matches('/')));
+    let Some(endpoint) = variables.get(TRACES_ENDPOINT).cloned().or_else(from_base) else { return Ok(None) };
     for variable in ["OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "OTEL_EXPORTER_OTLP_PROTOCOL"] {
         let Some(value) = variables.get(variable) else { continue };
         if value != "http/protobuf" {
-            let words = "only http/protobuf is supported: set that or unset the variable, and use the \
+            let hint = "only http/protobuf is supported: set that or unset the variable, and use the \
                  collector's HTTP port, usually 4318";
-            return Err(OtlpError::Variable { variable, value: value.clone(), words });
+            return Err(OtlpError::Variable { variable, value: value.clone(), words: hint });
         }
         break;
     }
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_collector_is_asked_for_by_name() {
+    fn endpoint_follows_the_environment_variables() {
         let named = ("OTEL_EXPORTER_OTLP_ENDPOINT", "http://127.0.0.1:4318");
         let at = |more: &[(&str, &str)]| endpoint(&variables(&[&[named][..], more].concat()));
         assert_eq!(endpoint(&variables(&[("OTEL_SERVICE_NAME", "shop")])).unwrap(), None);
@@ -241,24 +241,24 @@ mod tests {
             refused.contains("OTEL_EXPORTER_OTLP_PROTOCOL=grpc") && refused.contains("4318"),
             "{refused}"
         );
-        let of_traces = [
+        let traces_only = [
             ("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "http/protobuf"),
             ("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc"),
             ("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "http://127.0.0.1:1/spans"),
         ];
-        assert_eq!(at(&of_traces).unwrap().as_deref(), Some("http://127.0.0.1:1/spans"));
+        assert_eq!(at(&traces_only).unwrap().as_deref(), Some("http://127.0.0.1:1/spans"));
     }
 
     #[test]
-    fn variables_win_over_what_the_node_says_of_itself() {
-        let of_node = || [("service.instance.id", "control-1".to_owned())];
+    fn environment_overrides_the_node_attributes() {
+        let node_attributes = || [("service.instance.id", "control-1".to_owned())];
         let value = |resource: &Resource, name| resource.get(&Key::from_static_str(name));
-        let usual = resource(&variables(&[]), of_node());
+        let usual = resource(&variables(&[]), node_attributes());
         assert_eq!(value(&usual, SERVICE_NAME), Some(Value::from("phalanx")));
         assert_eq!(value(&usual, "service.instance.id"), Some(Value::from("control-1")));
         let given = variables(&[("OTEL_RESOURCE_ATTRIBUTES", "a=b, service.instance.id = other")]);
         assert_eq!(
-            value(&resource(&given, of_node()), "service.instance.id"),
+            value(&resource(&given, node_attributes()), "service.instance.id"),
             None,
             "the test process does not set this attribute"
         );

@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 pub(super) struct Dropped(Arc<AtomicU64>);
 
 impl Dropped {
-    pub(super) fn note(&self, spans: usize) {
+    pub(super) fn add(&self, spans: usize) {
         self.0.fetch_add(spans as u64, Ordering::Relaxed);
     }
 
@@ -40,7 +40,7 @@ impl SpanProcessor for Queue {
 
     fn on_end(&self, span: SpanData) {
         if span.span_context.is_sampled() && self.spans.try_send(span).is_err() {
-            self.dropped.note(1);
+            self.dropped.add(1);
         }
     }
 

@@ -24,7 +24,7 @@ impl Exchange {
         let Ok(topic) = TopicName::new(TOPIC) else { return false };
         let message = Arc::new(Message::new(topic, mark));
         let can_get = |node: &NodeId| {
-            *node == self.me.node || self.peers.get(node).is_some_and(crate::peer::Peer::takes)
+            *node == self.me.node || self.peers.get(node).is_some_and(crate::peer::Peer::is_available)
         };
         if !nodes.iter().all(can_get) {
             return false;

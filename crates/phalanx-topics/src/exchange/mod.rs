@@ -3,7 +3,7 @@
 
 mod marks;
 mod peers;
-mod sharing;
+mod shared_subscriptions;
 mod status;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -13,13 +13,13 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use phalanx_base::{Boot, NodeId, planted};
 
-use crate::announcing::RouteLog;
 use crate::filter::Filter;
 use crate::fingerprint::Hasher;
 use crate::message::{Delivery, MESSAGE_BYTES_MAX, Message, Qos, SubscriberId, Subscription};
 use crate::now::Now;
-use crate::peer::{Heard, Peer};
+use crate::peer::{Peer, Received};
 use crate::retained::{Retained, RetainedError, RetainedPlace};
+use crate::route_sync::RouteLog;
 use crate::routes::{PeerIndex, Routes};
 use crate::share::Shares;
 use crate::subscriptions::Subscriptions;
@@ -28,7 +28,7 @@ use crate::topic::TopicName;
 pub use status::ExchangeStatus;
 
 /// The longest that a new subscription waits for other nodes to learn of it.
-const KNOWN_DEADLINE: Duration = Duration::from_secs(2);
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A handle for a message or subscription that other nodes have yet to acknowledge.
 /// [`Exchange::poll_settled`] returns it when the wait is over.
@@ -103,7 +103,7 @@ pub struct Exchange {
     shares: Shares,
     peers: BTreeMap<NodeId, Peer>,
     /// The node ID for each peer index used in `routes`.
-    numbered: BTreeMap<PeerIndex, NodeId>,
+    nodes_by_index: BTreeMap<PeerIndex, NodeId>,
     /// Pending publish receipts, each with the number of nodes that have yet to acknowledge the message.
     publishers: BTreeMap<Receipt, usize>,
     /// Pending subscribe receipts, oldest first, each with the route log position that peers must reach and a
@@ -113,11 +113,11 @@ pub struct Exchange {
     not_retained: Option<(TopicName, RetainedError)>,
     receipts: u64,
     /// The last epoch assigned to a peer. Incremented whenever a peer is added.
-    meetings: u64,
+    last_epoch: u64,
     /// The sequence numbers received from removed peers, kept to detect duplicates if the same boot returns.
-    former: VecDeque<(Boot, Heard)>,
+    removed_peers: VecDeque<(Boot, Received)>,
     last_sender: Option<NodeId>,
-    counted: status::Counted,
+    counters: status::Counters,
 }
 
 impl Exchange {
@@ -133,16 +133,16 @@ impl Exchange {
             routes: Routes::new(hasher),
             retained: Retained::new(now, me.clone(), seed),
             peers: BTreeMap::new(),
-            numbered: BTreeMap::new(),
+            nodes_by_index: BTreeMap::new(),
             publishers: BTreeMap::new(),
             subscribers: VecDeque::new(),
             settled: VecDeque::new(),
             not_retained: None,
             receipts: 0,
-            meetings: 0,
-            former: VecDeque::new(),
+            last_epoch: 0,
+            removed_peers: VecDeque::new(),
             last_sender: None,
-            counted: status::Counted::default(),
+            counters: status::Counters::default(),
             me,
         }
     }
@@ -152,46 +152,49 @@ impl Exchange {
     pub fn subscribe(
         &mut self,
         now: Now,
-        who: SubscriberId,
+        subscriber: SubscriberId,
         filter: &Filter,
-        how: Subscription,
+        options: Subscription,
     ) -> Subscribed {
         if filter.shared().is_some() {
-            return self.join_group(now, who, filter, how);
+            return self.join_group(now, subscriber, filter, options);
         }
-        let is_new = self.subscriptions.insert(who, filter, how);
+        let is_new = self.subscriptions.insert(subscriber, filter, options);
         self.take_changes();
         let end = self.log.end();
-        let is_known =
-            self.peers.values().filter(|peer| peer.takes()).all(|peer| peer.knows_until() >= Some(end));
+        let is_known = self
+            .peers
+            .values()
+            .filter(|peer| peer.is_available())
+            .all(|peer| peer.synced_until() >= Some(end));
         let waiting = (!is_known).then(|| {
-            let receipt = self.receipt();
-            self.subscribers.push_back((end, receipt, now.at + KNOWN_DEADLINE));
+            let receipt = self.next_receipt();
+            self.subscribers.push_back((end, receipt, now.at + PROPAGATION_TIMEOUT));
             receipt
         });
         Subscribed { is_new, waiting }
     }
 
     /// Removes a subscription. Returns whether it existed.
-    pub fn unsubscribe(&mut self, who: SubscriberId, filter: &Filter) -> bool {
-        self.subscriptions.remove(who, filter) || self.shares.leave(who, filter)
+    pub fn unsubscribe(&mut self, subscriber: SubscriberId, filter: &Filter) -> bool {
+        self.subscriptions.remove(subscriber, filter) || self.shares.leave(subscriber, filter)
     }
 
     /// Removes all subscriptions of a subscriber.
-    pub fn remove_subscriber(&mut self, who: SubscriberId) {
-        self.subscriptions.remove_all(who);
-        self.shares.remove(who);
+    pub fn remove_subscriber(&mut self, subscriber: SubscriberId) {
+        self.subscriptions.remove_all(subscriber);
+        self.shares.remove(subscriber);
     }
 
     /// Returns a subscriber's filters and their options.
-    pub fn subscriptions(&self, who: SubscriberId) -> impl Iterator<Item = (&Filter, &Subscription)> {
-        self.subscriptions.of(who).chain(self.shares.of(who))
+    pub fn subscriptions(&self, subscriber: SubscriberId) -> impl Iterator<Item = (&Filter, &Subscription)> {
+        self.subscriptions.subscriptions_of(subscriber).chain(self.shares.subscriptions_of(subscriber))
     }
 
     /// Returns the options of a subscriber's subscription to `filter`, if it has one.
     #[must_use]
-    pub fn subscription(&self, who: SubscriberId, filter: &Filter) -> Option<&Subscription> {
-        self.subscriptions.get(who, filter).or_else(|| self.shares.get(who, filter))
+    pub fn subscription(&self, subscriber: SubscriberId, filter: &Filter) -> Option<&Subscription> {
+        self.subscriptions.get(subscriber, filter).or_else(|| self.shares.get(subscriber, filter))
     }
 
     /// Returns whether subscribing to `filter` would add a lookup for every message on this node. That is the
@@ -234,9 +237,9 @@ impl Exchange {
         let levels = self.subscriptions.levels(&message.topic);
         let wanted = self.routes.find_at(&levels);
         for index in wanted {
-            let peer = self.numbered.get(&index).and_then(|node| self.peers.get(node));
+            let peer = self.nodes_by_index.get(&index).and_then(|node| self.peers.get(node));
             if let Some(peer) = peer
-                && peer.takes()
+                && peer.is_available()
                 && peer.outbox.is_full()
             {
                 return Err(PublishError::Full { node: peer.boot.node.clone() });
@@ -245,10 +248,10 @@ impl Exchange {
         if message.retain
             && let Err(error) = self.retained.set(now, &message)
         {
-            self.counted.not_retained += 1;
+            self.counters.not_retained += 1;
             self.not_retained = Some((message.topic.clone(), error));
         }
-        self.counted.published += 1;
+        self.counters.published += 1;
         let message = Arc::new(message);
         self.subscriptions.deliver_at(&levels, from, &message, deliveries);
         let receipt = self.send(&message, wanted);
@@ -279,9 +282,9 @@ impl Exchange {
         now: Now,
         filter: &Filter,
         place: &mut RetainedPlace,
-        looks: &mut usize,
+        budget: &mut usize,
     ) -> Option<Arc<Message>> {
-        self.retained.find(now, filter, place, looks)
+        self.retained.find(now, filter, place, budget)
     }
 
     /// Returns the next retained message that has been replicated from another node since the last call.
@@ -289,7 +292,7 @@ impl Exchange {
     /// Replication lags the publisher's acknowledgement by a few milliseconds. A client that subscribes in
     /// between gets the message neither live nor from [`next_retained`](Self::next_retained).
     pub fn poll_retained(&mut self) -> Option<Arc<Message>> {
-        self.retained.poll_news()
+        self.retained.poll_update()
     }
 
     /// Appends the deliveries of `message` to local subscribers to `deliveries`, without publishing it.
@@ -306,7 +309,7 @@ impl Exchange {
     /// Returns whether all live control nodes have acknowledged the messages queued for them.
     #[must_use]
     pub fn has_delivered(&self) -> bool {
-        let mut takers = self.peers.values().filter(|peer| peer.takes());
+        let mut takers = self.peers.values().filter(|peer| peer.is_available());
         takers.all(|peer| peer.outbox.is_empty()) && self.shares.has_delivered()
     }
 
@@ -349,7 +352,7 @@ impl Exchange {
         self.retained.restore(now, snapshot)
     }
 
-    fn receipt(&mut self) -> Receipt {
+    fn next_receipt(&mut self) -> Receipt {
         self.receipts += 1;
         Receipt(self.receipts)
     }
@@ -364,8 +367,8 @@ impl Exchange {
         let is_acknowledged = message.qos > Qos::AtMostOnce;
         let (mut receipt, mut nodes) = (None, 0);
         for index in wanted {
-            let peer = self.numbered.get(&index).and_then(|node| self.peers.get_mut(node));
-            let Some(peer) = peer.filter(|peer| peer.is_able) else { continue };
+            let peer = self.nodes_by_index.get(&index).and_then(|node| self.peers.get_mut(node));
+            let Some(peer) = peer.filter(|peer| peer.is_supported) else { continue };
             if peer.is_live {
                 if is_acknowledged && receipt.is_none() && !planted!("ack-before-taken") {
                     self.receipts += 1;
@@ -373,12 +376,12 @@ impl Exchange {
                 }
                 nodes += 1;
                 peer.outbox.push(message.clone(), receipt);
-            } else if is_acknowledged && peer.has_spoken() {
+            } else if is_acknowledged && peer.has_sent_request() {
                 peer.outbox.drop_oldest();
                 peer.outbox.push(message.clone(), None);
             }
         }
-        self.counted.forwarded += nodes as u64;
+        self.counters.forwarded += nodes as u64;
         self.publishers.extend(receipt.map(|receipt| (receipt, nodes)));
         receipt
     }

@@ -11,15 +11,15 @@ use crate::message::Delivery;
 use crate::now::Now;
 use crate::peer::Peer;
 use crate::routes::PeerIndex;
-use crate::subscriptions::Sum;
-use crate::wire::{self, Heard, RoutesTold, Telling};
+use crate::subscriptions::RouteChecksum;
+use crate::wire::{self, RouteUpdate, SyncRequest, SyncResponse};
 
 /// The number of deliveries after which the rest of a request is left for a resend. One request can hold
 /// thousands of messages, each for thousands of subscribers. The last message may exceed the limit.
 const DELIVERIES_MAX: usize = 64 << 10;
 
 /// The number of removed peers whose received sequence numbers are remembered.
-const FORMER_MAX: usize = 256;
+const REMOVED_PEERS_MAX: usize = 256;
 
 impl Exchange {
     /// Updates the membership. `known` lists all control nodes including this one, and `live` those that are
@@ -29,16 +29,16 @@ impl Exchange {
         self.shares.handle_peers(now, known, live);
         let gone = self.peers.values().filter(|peer| !known.contains(&peer.boot));
         for node in gone.map(|peer| peer.boot.node.clone()).collect::<Vec<_>>() {
-            self.forget(&node);
+            self.remove_peer(&node);
         }
         for boot in known {
-            self.meet(boot);
+            self.add_peer(boot);
         }
         for peer in self.peers.values_mut() {
             peer.is_live = live.contains(&peer.boot.node);
             if !peer.is_live {
                 let (publishers, settled) = (&mut self.publishers, &mut self.settled);
-                peer.outbox.let_go(|receipt| settle(publishers, settled, receipt));
+                peer.outbox.release_receipts(|receipt| settle(publishers, settled, receipt));
             }
         }
         self.settle_subscribers(now);
@@ -54,7 +54,7 @@ impl Exchange {
         }
         let (me, log, subscriptions) = (&self.me, &self.log, &self.subscriptions);
         self.peers.values_mut().find_map(|peer| {
-            let body = peer.next(now, me, log, subscriptions)?;
+            let body = peer.next_request(now, me, log, subscriptions)?;
             Some(Question { to: peer.boot.node.clone(), body })
         })
     }
@@ -76,34 +76,34 @@ impl Exchange {
         body: &Bytes,
         deliveries: &mut Vec<Delivery>,
     ) -> Option<Bytes> {
-        let telling: Telling<'_> = wire::decode(body)?;
+        let request: SyncRequest<'_> = wire::decode(body)?;
         let boot = self.me.generation;
         // One of the two nodes may have outdated membership.
-        let peer = self.peers.get_mut(&telling.from.node).filter(|peer| peer.boot == telling.from);
-        let is_known =
-            telling.to == boot && peer.is_some_and(|peer| peer.hears(telling.meeting, telling.question));
+        let peer = self.peers.get_mut(&request.from.node).filter(|peer| peer.boot == request.from);
+        let is_known = request.to == boot
+            && peer.is_some_and(|peer| peer.accept_request(request.epoch, request.request));
         if !is_known {
-            let heard = Heard { boot, is_known, are_routes_right: false, taken: 0 };
-            return Some(wire::encode(&heard));
+            let response = SyncResponse { boot, is_known, routes_match: false, acked: 0 };
+            return Some(wire::encode(&response));
         }
-        let from = &telling.from.node;
-        for message in telling.retained {
+        let from = &request.from.node;
+        for message in request.retained {
             self.retained.handle_message(now, from, message);
         }
-        let are_routes_right = match telling.routes {
-            Some(told) => self.hear_routes(from, &told),
+        let routes_match = match request.routes {
+            Some(update) => self.apply_route_update(from, &update),
             None => true,
         };
         let peer = self.peers.get_mut(from)?;
         // A node that sends this request supports topics.
-        peer.is_able = true;
-        for (at, sent) in (0..).zip(telling.messages) {
+        peer.is_supported = true;
+        for (at, sent) in (0..).zip(request.messages) {
             // The sender resends the remaining messages.
             if deliveries.len() > DELIVERIES_MAX {
                 break;
             }
-            let number = telling.first.saturating_add(at);
-            if !peer.takes_number(number) {
+            let number = request.first.saturating_add(at);
+            if !peer.accept_message(number) {
                 continue;
             }
             let message = sent.message(now, body);
@@ -112,26 +112,26 @@ impl Exchange {
                     deliveries.push(marks::delivery(Arc::new(message)));
                 }
                 Some(message) => {
-                    self.counted.received += 1;
+                    self.counters.received += 1;
                     self.subscriptions.deliver(None, &Arc::new(message), deliveries);
                 }
                 None => {}
             }
         }
-        let heard = Heard { boot, is_known, are_routes_right, taken: peer.taken() };
-        if self.last_sender.as_ref() != Some(&telling.from.node) {
-            self.last_sender = Some(telling.from.node);
+        let response = SyncResponse { boot, is_known, routes_match, acked: peer.last_received() };
+        if self.last_sender.as_ref() != Some(&request.from.node) {
+            self.last_sender = Some(request.from.node);
         }
-        Some(wire::encode(&heard))
+        Some(wire::encode(&response))
     }
 
     /// Settles the subscriptions that all peers have learned of or that have timed out, and drops the route
     /// changes that all peers have received.
     pub(super) fn settle_subscribers(&mut self, now: Now) {
-        let takers = self.peers.values().filter(|peer| peer.takes());
-        let known = takers.map(|peer| peer.knows_until().unwrap_or(0)).min();
+        let available = self.peers.values().filter(|peer| peer.is_available());
+        let known = available.map(|peer| peer.synced_until().unwrap_or(0)).min();
         let known = known.unwrap_or_else(|| self.log.end());
-        self.log.forget(known);
+        self.log.truncate_before(known);
         while let Some((end, receipt, deadline)) = self.subscribers.front()
             && (*end <= known || *deadline <= now.at)
         {
@@ -140,62 +140,66 @@ impl Exchange {
         }
     }
 
-    fn hear_routes(&mut self, from: &NodeId, told: &RoutesTold) -> bool {
+    fn apply_route_update(&mut self, from: &NodeId, update: &RouteUpdate) -> bool {
         let Some(peer) = self.peers.get(from) else { return false };
         let index = peer.index;
-        if planted!("stale-routes") && told.begins && self.routes.sum(index) != Sum::default() {
-            self.routes.set_all(index, false);
+        if planted!("stale-routes")
+            && update.is_reset
+            && self.routes.checksum(index) != RouteChecksum::default()
+        {
+            self.routes.set_forward_all(index, false);
             return true;
         }
-        if told.begins {
+        if update.is_reset {
             self.routes.remove(index);
         }
-        let (added, removed) = (wire::unpack(&told.added), wire::unpack(&told.removed));
-        self.routes.change(index, &added, &removed, &told.shapes);
-        let is_right = planted!("stale-routes") || !told.is_part && self.routes.sum(index) == told.sum;
+        let (added, removed) = (wire::unpack(&update.added), wire::unpack(&update.removed));
+        self.routes.change(index, &added, &removed, &update.shapes);
+        let is_in_sync =
+            planted!("stale-routes") || !update.is_partial && self.routes.checksum(index) == update.checksum;
         // Forward every message to the peer until its routes are in sync.
-        self.routes.set_all(index, !is_right);
-        told.is_part || is_right
+        self.routes.set_forward_all(index, !is_in_sync);
+        update.is_partial || is_in_sync
     }
 
     /// Adds a peer for `boot`, unless it is this node or is already a peer.
-    fn meet(&mut self, boot: &Boot) {
+    fn add_peer(&mut self, boot: &Boot) {
         if boot.node == self.me.node || self.peers.contains_key(&boot.node) {
             return;
         }
-        let free = (0..=u8::MAX).map(PeerIndex).find(|index| !self.numbered.contains_key(index));
+        let free = (0..=u8::MAX).map(PeerIndex).find(|index| !self.nodes_by_index.contains_key(index));
         // A cluster never has more control nodes than there are peer indexes.
         let Some(index) = free else { return };
-        self.meetings += 1;
-        self.numbered.insert(index, boot.node.clone());
-        let mut peer = Peer::new(boot.clone(), index, self.meetings);
-        if let Some(at) = self.former.iter().position(|(former, _)| former == boot) {
-            peer.heard = self.former.remove(at).map(|(_, heard)| heard).unwrap_or_default();
+        self.last_epoch += 1;
+        self.nodes_by_index.insert(index, boot.node.clone());
+        let mut peer = Peer::new(boot.clone(), index, self.last_epoch);
+        if let Some(at) = self.removed_peers.iter().position(|(former, _)| former == boot) {
+            peer.received = self.removed_peers.remove(at).map(|(_, received)| received).unwrap_or_default();
         }
         self.peers.insert(boot.node.clone(), peer);
         // The peer's routes are not known yet, so forward every message to it.
-        self.routes.set_all(index, true);
+        self.routes.set_forward_all(index, true);
     }
 
-    fn forget(&mut self, node: &NodeId) {
+    fn remove_peer(&mut self, node: &NodeId) {
         if let Some(mut peer) = self.peers.remove(node) {
-            self.numbered.remove(&peer.index);
+            self.nodes_by_index.remove(&peer.index);
             if !planted!("stale-routes") {
                 self.routes.remove(peer.index);
             }
             let (publishers, settled) = (&mut self.publishers, &mut self.settled);
             peer.outbox.clear(|receipt| settle(publishers, settled, receipt));
-            self.counted.lost += peer.outbox.lost();
-            if self.former.len() == FORMER_MAX {
-                self.former.pop_front();
+            self.counters.lost += peer.outbox.lost();
+            if self.removed_peers.len() == REMOVED_PEERS_MAX {
+                self.removed_peers.pop_front();
             }
-            self.former.push_back((peer.boot, peer.heard));
+            self.removed_peers.push_back((peer.boot, peer.received));
         }
     }
 
     /// Returns the route checksum of each live peer, for status reports.
-    pub(super) fn sums(&self) -> impl Iterator<Item = Sum> {
-        self.peers.values().filter(|peer| peer.is_live).map(|peer| self.routes.sum(peer.index))
+    pub(super) fn peer_checksums(&self) -> impl Iterator<Item = RouteChecksum> {
+        self.peers.values().filter(|peer| peer.is_live).map(|peer| self.routes.checksum(peer.index))
     }
 }
 

@@ -4,7 +4,7 @@ use super::Exchange;
 
 /// Message counters since the node started.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Counted {
+pub(super) struct Counters {
     pub(super) published: u64,
     pub(super) not_retained: u64,
     pub(super) forwarded: u64,
@@ -57,7 +57,7 @@ impl Exchange {
     /// has not, and subscribers wait for up to ten seconds.
     #[must_use]
     pub fn knows_retained(&self) -> bool {
-        self.retained.has_asked()
+        self.retained.is_synced()
     }
 
     /// Returns the current counters and gauges.
@@ -67,18 +67,18 @@ impl Exchange {
         let waiting = self.peers.values().map(|peer| peer.outbox.bytes() as u64);
         let lost = self.peers.values().map(|peer| peer.outbox.lost());
         ExchangeStatus {
-            routes: self.subscriptions.sum().count,
-            routes_of_others: self.sums().map(|sum| sum.count).sum(),
+            routes: self.subscriptions.checksum().count,
+            routes_of_others: self.peer_checksums().map(|sum| sum.count).sum(),
             retained,
             retained_bytes,
-            not_retained: self.counted.not_retained,
+            not_retained: self.counters.not_retained,
             retained_refused: self.retained.refused(),
-            nodes_sent_all: self.routes.crowded().into_iter().count() as u64,
+            nodes_sent_all: self.routes.over_shape_limit().into_iter().count() as u64,
             outbox_bytes: waiting.sum(),
-            published: self.counted.published,
-            forwarded: self.counted.forwarded,
-            received: self.counted.received,
-            lost: self.counted.lost + lost.sum::<u64>() + self.shares.lost(),
+            published: self.counters.published,
+            forwarded: self.counters.forwarded,
+            received: self.counters.received,
+            lost: self.counters.lost + lost.sum::<u64>() + self.shares.lost(),
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::topic::TopicName;
 /// directly follow it.
 const END: char = '\0';
 /// Appended to a topic's key to form the first key after all of the topic's descendants.
-const BEHIND: char = '\u{1}';
+const AFTER_SUBTREE: char = '\u{1}';
 
 /// A cursor for iterating over the retained messages that match a filter, in topic order.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -30,11 +30,11 @@ impl RetainedPlace {
         self.is_passed = true;
     }
 
-    pub(super) fn behind(topic: &TopicName) -> Self {
+    pub(super) fn after(topic: &TopicName) -> Self {
         Self { key: key(topic).into(), is_passed: true }
     }
 
-    fn go_to(&mut self, key: &str, is_passed: bool) {
+    fn seek(&mut self, key: &str, is_passed: bool) {
         self.key.clear();
         self.key.push_str(key);
         self.is_passed = is_passed;
@@ -49,11 +49,11 @@ pub(super) struct Index(BTreeMap<Box<str>, Arc<Message>>);
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
     /// The key matches the filter.
-    Here,
+    Match,
     /// The next possible match is at or after this key.
     Seek(String),
     /// Neither this key nor any later one matches.
-    Over,
+    Done,
 }
 
 impl Index {
@@ -71,26 +71,26 @@ impl Index {
         &self,
         filter: &Filter,
         place: &mut RetainedPlace,
-        looks: &mut usize,
-        is_shown: impl Fn(&Message) -> bool,
+        budget: &mut usize,
+        is_visible: impl Fn(&Message) -> bool,
     ) -> Option<&Arc<Message>> {
-        while *looks > 0 {
+        while *budget > 0 {
             let from = place.key.as_str();
             let from = if place.is_passed { Bound::Excluded(from) } else { Bound::Included(from) };
             let (key, message) = self.0.range::<str, _>((from, Bound::Unbounded)).next()?;
             let is_found = match step(filter, key) {
-                Step::Over => return None,
+                Step::Done => return None,
                 Step::Seek(key) => {
                     *place = RetainedPlace { key, is_passed: false };
                     false
                 }
-                Step::Here => {
-                    let is_found = is_shown(message);
-                    place.go_to(key, !is_found);
+                Step::Match => {
+                    let is_found = is_visible(message);
+                    place.seek(key, !is_found);
                     is_found
                 }
             };
-            *looks -= 1;
+            *budget -= 1;
             if is_found {
                 return Some(message);
             }
@@ -111,30 +111,30 @@ fn step(filter: &Filter, key: &str) -> Step {
     }
     let mut levels = key.split(END);
     // The offset of the current level, and the end of the last level that a `+` matched.
-    let (mut begin, mut free) = (0, None);
+    let (mut begin, mut wildcard_end) = (0, None);
     for wanted in filter.as_str().split('/') {
         if wanted == "#" {
-            return Step::Here;
+            return Step::Match;
         }
         let Some(level) = levels.next() else {
             return Step::Seek(format!("{key}{END}{}", if wanted == "+" { "" } else { wanted }));
         };
         let end = begin + level.len();
         if wanted == "+" {
-            free = Some(end);
+            wildcard_end = Some(end);
         } else if level < wanted {
             return Step::Seek(format!("{}{wanted}", &key[..begin]));
         } else if level > wanted {
-            return behind(key, free);
+            return skip_subtree(key, wildcard_end);
         }
         begin = end + 1;
     }
-    if levels.next().is_none() { Step::Here } else { behind(key, free) }
+    if levels.next().is_none() { Step::Match } else { skip_subtree(key, wildcard_end) }
 }
 
 /// Skips to the next value of the last level that a `+` matched. Without such a level the search is done.
-fn behind(key: &str, free: Option<usize>) -> Step {
-    free.map_or(Step::Over, |end| Step::Seek(format!("{}{BEHIND}", &key[..end])))
+fn skip_subtree(key: &str, wildcard_end: Option<usize>) -> Step {
+    wildcard_end.map_or(Step::Done, |end| Step::Seek(format!("{}{AFTER_SUBTREE}", &key[..end])))
 }
 
 #[cfg(test)]
@@ -151,22 +151,22 @@ mod tests {
     }
 
     #[test]
-    fn it_jumps_over_what_cannot_match() {
+    fn search_skips_keys_that_cannot_match() {
         let seek = |topic: &str| Step::Seek(topic.replace('/', "\0"));
         assert_eq!(step("+/heat", "a/cold"), seek("a/heat"));
         assert_eq!(step("+/heat", "a/wet"), seek("a\u{1}"));
         assert_eq!(step("+/heat", "a/heat/1"), seek("a\u{1}"));
         assert_eq!(step("+/heat", "a"), seek("a/heat"));
         assert_eq!(step("b/+/c", "a/x"), seek("b"));
-        assert_eq!(step("b/+/c", "c"), Step::Over);
-        assert_eq!(step("a/b", "a/b/c"), Step::Over);
+        assert_eq!(step("b/+/c", "c"), Step::Done);
+        assert_eq!(step("a/b", "a/b/c"), Step::Done);
         assert_eq!(step("#", "$SYS/a"), seek("%"));
-        assert_eq!(step("$SYS/#", "$SYS"), Step::Here);
+        assert_eq!(step("$SYS/#", "$SYS"), Step::Match);
     }
 
     proptest! {
         #[test]
-        fn a_cursor_meets_each_topic_of_its_filter_once_in_order(
+        fn cursor_visits_each_matching_topic_once_in_order(
             topics in prop::collection::btree_set(samples::topic(), 0..80),
             filters in prop::collection::vec(samples::filter(), 1..8),
             hidden in samples::topic(),

@@ -51,10 +51,10 @@ const EXPIRED_MAX: usize = 4_096;
 
 /// The maximum number of unpolled updates. Only the initial sync with another node brings more at once, and
 /// subscribers wait for that sync anyway.
-const NEWS_MAX: usize = 4_096;
+const UPDATES_MAX: usize = 4_096;
 
 /// The delay before rechecking an expired message that its origin node has not removed yet.
-const LOOK_AGAIN_MS: u64 = 60_000;
+const EXPIRY_RECHECK_MS: u64 = 60_000;
 
 /// The reason why a message was not retained. The topic keeps its previous retained message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -98,24 +98,24 @@ pub(crate) struct Retained {
     metadata: Metadata,
     /// The other live control nodes.
     peers: BTreeMap<NodeId, Boot>,
-    kept: BTreeMap<Key, Kept>,
+    entries: BTreeMap<Key, RetainedEntry>,
     index: Index,
     /// The keys of expiring messages, ordered by the Unix time in milliseconds at which to check them.
-    looks: BTreeSet<(u64, Key)>,
+    expiry_checks: BTreeSet<(u64, Key)>,
     expire_at: Instant,
     bytes: usize,
     caps: Caps,
     refused: u64,
     changes: u64,
     /// Recently replicated messages, for subscribers that subscribed just before they arrived.
-    news: VecDeque<Arc<Message>>,
+    updates: VecDeque<Arc<Message>>,
 }
 
 #[derive(Debug)]
-struct Kept {
+struct RetainedEntry {
     topic: TopicName,
     value: Bytes,
-    look_at_unix_ms: Option<u64>,
+    check_at_unix_ms: Option<u64>,
 }
 
 impl Retained {
@@ -127,15 +127,15 @@ impl Retained {
             me,
             table,
             peers: BTreeMap::new(),
-            kept: BTreeMap::new(),
+            entries: BTreeMap::new(),
             index: Index::default(),
-            looks: BTreeSet::new(),
+            expiry_checks: BTreeSet::new(),
             expire_at: now.at + EXPIRY_INTERVAL,
             bytes: 0,
             caps: CAPS,
             refused: 0,
             changes: 0,
-            news: VecDeque::new(),
+            updates: VecDeque::new(),
         }
     }
 
@@ -146,32 +146,32 @@ impl Retained {
         if message.payload.is_empty() || message.expires_at.is_some_and(|at| at <= now.at) {
             self.metadata.remove(now.at, now.unix_ms, &key)?;
         } else {
-            let value = value::encode(self.right(now), message);
+            let value = value::encode(self.cluster_time(now), message);
             if value.len() > VALUE_BYTES_MAX {
                 return Err(RetainedError::TooLarge { bytes: value.len() });
             }
-            let former = self.kept.get(&key).map(|kept| kept.value.len());
-            let messages = self.kept.len() + usize::from(former.is_none());
-            let bytes = self.bytes - former.unwrap_or(0) + value.len();
+            let previous_len = self.entries.get(&key).map(|kept| kept.value.len());
+            let messages = self.entries.len() + usize::from(previous_len.is_none());
+            let bytes = self.bytes - previous_len.unwrap_or(0) + value.len();
             let written = self.metadata.status().bytes + value.len();
             if messages > self.caps.messages || bytes > self.caps.bytes || written > WRITTEN_BYTES_MAX {
                 return Err(RetainedError::Full);
             }
             self.metadata.set(now.at, now.unix_ms, &key, value)?;
         }
-        let news = self.news.len();
-        self.look(now);
+        let update_count = self.updates.len();
+        self.apply_events(now);
         // Local subscribers get this message from the publish itself.
-        self.news.truncate(news);
+        self.updates.truncate(update_count);
         Ok(())
     }
 
     /// Returns the first message that matches `filter` and follows the topic `after`. Topics are ordered
     /// level by level.
     pub(crate) fn next(&self, now: Now, filter: &Filter, after: Option<&TopicName>) -> Option<Arc<Message>> {
-        let mut place = after.map_or_else(RetainedPlace::default, RetainedPlace::behind);
-        let mut looks = usize::MAX;
-        self.find(now, filter, &mut place, &mut looks)
+        let mut place = after.map_or_else(RetainedPlace::default, RetainedPlace::after);
+        let mut budget = usize::MAX;
+        self.find(now, filter, &mut place, &mut budget)
     }
 
     /// Returns the next message that matches `filter` from the cursor `place` on, examining at most `budget`
@@ -181,15 +181,15 @@ impl Retained {
         now: Now,
         filter: &Filter,
         place: &mut RetainedPlace,
-        looks: &mut usize,
+        budget: &mut usize,
     ) -> Option<Arc<Message>> {
-        let is_shown = |message: &Message| message.expires_at.is_none_or(|at| at > now.at);
-        self.index.next(filter, place, looks, is_shown).cloned()
+        let is_visible = |message: &Message| message.expires_at.is_none_or(|at| at > now.at);
+        self.index.next(filter, place, budget, is_visible).cloned()
     }
 
     /// Returns the number of retained messages and their total size in bytes.
     pub(crate) fn size(&self) -> (u64, u64) {
-        (self.kept.len() as u64, self.bytes as u64)
+        (self.entries.len() as u64, self.bytes as u64)
     }
 
     /// Returns the number of updates from other nodes that were rejected. Rejections indicate a faulty node
@@ -204,12 +204,12 @@ impl Retained {
     }
 
     /// Returns the next retained message that has been replicated from another node since the last call.
-    pub(crate) fn poll_news(&mut self) -> Option<Arc<Message>> {
-        self.news.pop_front()
+    pub(crate) fn poll_update(&mut self) -> Option<Arc<Message>> {
+        self.updates.pop_front()
     }
 
     /// Returns whether the initial sync with the other nodes has finished or timed out.
-    pub(crate) fn has_asked(&self) -> bool {
+    pub(crate) fn is_synced(&self) -> bool {
         self.metadata.has_asked()
     }
 
@@ -225,16 +225,16 @@ impl Retained {
             self.metadata.handle_peer_up(now.at, boot);
         }
         self.peers = others;
-        self.look(now);
+        self.apply_events(now);
     }
 
     /// Applies a retained-message update from another node.
     pub(crate) fn handle_message(&mut self, now: Now, from: &NodeId, message: &[u8]) {
-        let is_taken = phalanx_metadata::Message::decode(message)
+        let is_accepted = phalanx_metadata::Message::decode(message)
             .is_ok_and(|message| self.metadata.handle_message(now.at, now.unix_ms, from, message).is_ok());
-        self.refused += u64::from(!is_taken);
+        self.refused += u64::from(!is_accepted);
         // Even a rejected update may have been applied in part.
-        self.look(now);
+        self.apply_events(now);
     }
 
     /// Returns the next replication message and its destination. The protocol tolerates its loss.
@@ -245,14 +245,14 @@ impl Retained {
 
     /// Returns when [`handle_timeout`](Self::handle_timeout) must next be called.
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
-        let expire_at = (!self.looks.is_empty()).then_some(self.expire_at);
+        let expire_at = (!self.expiry_checks.is_empty()).then_some(self.expire_at);
         self.metadata.poll_timeout().into_iter().chain(expire_at).min()
     }
 
     /// Runs the replication timers and removes expired messages.
     pub(crate) fn handle_timeout(&mut self, now: Now) {
         self.metadata.handle_timeout(now.at, now.unix_ms);
-        self.look(now);
+        self.apply_events(now);
         if self.expire_at <= now.at {
             self.expire_at = now.at + EXPIRY_INTERVAL;
             self.expire(now);
@@ -267,7 +267,7 @@ impl Retained {
     /// Restores the retained messages from a snapshot.
     pub(crate) fn restore(&mut self, now: Now, snapshot: &[u8]) -> Result<(), RestoreError> {
         self.metadata.restore(now.at, now.unix_ms, snapshot)?;
-        self.look(now);
+        self.apply_events(now);
         Ok(())
     }
 
@@ -280,21 +280,21 @@ impl Retained {
 
     /// Corrects `now` to the time that most nodes agree on, so that a node with a wrong clock neither expires
     /// messages early nor keeps them forever.
-    fn right(&self, now: Now) -> Now {
+    fn cluster_time(&self, now: Now) -> Now {
         Now { unix_ms: now.unix_ms.saturating_add_signed(self.metadata.time_ahead_ms()), ..now }
     }
 
     /// Applies the metadata table's pending change events to the index.
-    fn look(&mut self, now: Now) {
+    fn apply_events(&mut self, now: Now) {
         let Some(mut event) = self.metadata.poll_event() else { return };
-        let now = self.right(now);
+        let now = self.cluster_time(now);
         loop {
             match event {
-                MetadataEvent::Changed(key) => self.look_at(now, &key),
+                MetadataEvent::Changed(key) => self.refresh_entry(now, &key),
                 MetadataEvent::Everything => {
-                    let there = self.metadata.table(&self.table).map(|entry| entry.key);
-                    let keys: BTreeSet<Key> = there.chain(self.kept.keys()).cloned().collect();
-                    keys.iter().for_each(|key| self.look_at(now, key));
+                    let stored = self.metadata.table(&self.table).map(|entry| entry.key);
+                    let keys: BTreeSet<Key> = stored.chain(self.entries.keys()).cloned().collect();
+                    keys.iter().for_each(|key| self.refresh_entry(now, key));
                 }
             }
             match self.metadata.poll_event() {
@@ -304,64 +304,64 @@ impl Retained {
         }
     }
 
-    fn look_at(&mut self, now: Now, key: &Key) {
+    fn refresh_entry(&mut self, now: Now, key: &Key) {
         let value = self.metadata.value(key).map(|entry| entry.value.clone());
-        if let Some(former) = self.kept.get(key) {
-            if value.as_ref().is_some_and(|value| value.as_ptr_range() == former.value.as_ptr_range()) {
+        if let Some(previous) = self.entries.get(key) {
+            if value.as_ref().is_some_and(|value| value.as_ptr_range() == previous.value.as_ptr_range()) {
                 return;
             }
-            self.forget(key);
+            self.remove_entry(key);
         }
         self.changes += 1;
         let Some(value) = value else { return };
         // A value in a newer format stays in the table but is not served.
-        let Some((message, look_at_unix_ms)) = value::decode(now, &value) else { return };
+        let Some((message, check_at_unix_ms)) = value::decode(now, &value) else { return };
         let topic = message.topic.clone();
         if self.key(&topic) != *key {
             return;
         }
         self.bytes += value.len();
         let message = Arc::new(message);
-        if self.news.len() == NEWS_MAX {
-            self.news.pop_front();
+        if self.updates.len() == UPDATES_MAX {
+            self.updates.pop_front();
         }
-        self.news.push_back(message.clone());
+        self.updates.push_back(message.clone());
         self.index.insert(message);
-        self.looks.extend(look_at_unix_ms.map(|unix_ms| (unix_ms, key.clone())));
-        self.kept.insert(key.clone(), Kept { topic, value, look_at_unix_ms });
+        self.expiry_checks.extend(check_at_unix_ms.map(|unix_ms| (unix_ms, key.clone())));
+        self.entries.insert(key.clone(), RetainedEntry { topic, value, check_at_unix_ms });
     }
 
-    fn forget(&mut self, key: &Key) {
-        let Some(Kept { topic, value, look_at_unix_ms }) = self.kept.remove(key) else { return };
+    fn remove_entry(&mut self, key: &Key) {
+        let Some(RetainedEntry { topic, value, check_at_unix_ms }) = self.entries.remove(key) else { return };
         self.bytes -= value.len();
         self.index.remove(&topic);
-        if let Some(unix_ms) = look_at_unix_ms {
-            self.looks.remove(&(unix_ms, key.clone()));
+        if let Some(unix_ms) = check_at_unix_ms {
+            self.expiry_checks.remove(&(unix_ms, key.clone()));
         }
     }
 
     /// Removes the expired messages that are in this node's own log. Otherwise every node would write a
     /// tombstone for each message.
     fn expire(&mut self, now: Now) {
-        let unix_ms = self.right(now).unix_ms;
+        let unix_ms = self.cluster_time(now).unix_ms;
         for _ in 0..EXPIRED_MAX {
-            if self.looks.first().is_none_or(|(look_at, _)| *look_at > unix_ms) {
+            if self.expiry_checks.first().is_none_or(|(check_at, _)| *check_at > unix_ms) {
                 break;
             }
-            let Some((_, key)) = self.looks.pop_first() else { break };
+            let Some((_, key)) = self.expiry_checks.pop_first() else { break };
             let is_own = self.metadata.value(&key).is_some_and(|entry| *entry.origin == self.me);
             // Wait for the initial sync: another node may have overwritten an entry that was restored from
             // disk.
             let is_removed = is_own
                 && self.metadata.has_asked()
                 && self.metadata.remove(now.at, now.unix_ms, &key).is_ok();
-            if !is_removed && let Some(kept) = self.kept.get_mut(&key) {
-                let look_at = unix_ms + LOOK_AGAIN_MS;
-                kept.look_at_unix_ms = Some(look_at);
-                self.looks.insert((look_at, key));
+            if !is_removed && let Some(kept) = self.entries.get_mut(&key) {
+                let check_at = unix_ms + EXPIRY_RECHECK_MS;
+                kept.check_at_unix_ms = Some(check_at);
+                self.expiry_checks.insert((check_at, key));
             }
         }
-        self.look(now);
+        self.apply_events(now);
     }
 }
 

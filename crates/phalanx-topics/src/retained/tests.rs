@@ -19,19 +19,19 @@ impl Cluster {
         let now = Now { at: Instant::now(), unix_ms: START_UNIX_MS };
         let nodes = (0..count).map(|n| Retained::new(now, boot(n), u64::from(n))).collect();
         let mut cluster = Self { now, nodes, gone: 0 };
-        cluster.tell();
-        cluster.pass(Duration::from_secs(3));
+        cluster.update_membership();
+        cluster.advance(Duration::from_secs(3));
         cluster
     }
 
     /// Reports the current membership to each remaining node.
-    fn tell(&mut self) {
+    fn update_membership(&mut self) {
         let known: Vec<Boot> = self.nodes[self.gone..].iter().map(|node| node.me.clone()).collect();
         let live: Vec<NodeId> = known.iter().map(|boot| boot.node.clone()).collect();
         self.nodes[self.gone..].iter_mut().for_each(|node| node.handle_peers(self.now, &known, &live));
     }
 
-    fn pass(&mut self, time: Duration) {
+    fn advance(&mut self, time: Duration) {
         let end = self.now.at + time;
         while self.now.at < end {
             let next = self.nodes[self.gone..].iter().filter_map(Retained::poll_timeout).min();
@@ -54,8 +54,8 @@ impl Cluster {
     }
 
     /// Returns the retained messages that match `filter`, and asserts that all nodes agree on them.
-    fn shown(&self, filter: &str) -> Vec<String> {
-        let mut all = self.nodes[self.gone..].iter().map(|node| shown(node, self.now, filter));
+    fn visible(&self, filter: &str) -> Vec<String> {
+        let mut all = self.nodes[self.gone..].iter().map(|node| visible(node, self.now, filter));
         let first = all.next().unwrap();
         all.for_each(|other| assert_eq!(other, first));
         first
@@ -70,7 +70,7 @@ fn message(topic: &str, payload: &'static str) -> Message {
     Message { retain: true, ..Message::new(TopicName::new(topic).unwrap(), payload) }
 }
 
-fn shown(node: &Retained, now: Now, filter: &str) -> Vec<String> {
+fn visible(node: &Retained, now: Now, filter: &str) -> Vec<String> {
     let filter = Filter::new(filter).unwrap();
     let next = |after: Option<&Arc<Message>>| node.next(now, &filter, after.map(|message| &message.topic));
     let all = std::iter::successors(next(None), |last| next(Some(last)));
@@ -82,41 +82,41 @@ fn shown(node: &Retained, now: Now, filter: &str) -> Vec<String> {
 }
 
 #[test]
-fn the_last_message_of_a_topic_is_the_same_at_all_nodes() {
+fn all_nodes_agree_on_the_retained_message_of_a_topic() {
     let mut cluster = Cluster::new(3);
     cluster.set(0, "a/1", "old");
     cluster.set(1, "a/2", "x");
     cluster.set(2, "b", "x");
-    cluster.pass(Duration::from_secs(1));
-    assert_eq!(cluster.shown("#"), ["a/1=old", "a/2=x", "b=x"]);
+    cluster.advance(Duration::from_secs(1));
+    assert_eq!(cluster.visible("#"), ["a/1=old", "a/2=x", "b=x"]);
     cluster.set(1, "a/1", "new");
     cluster.set(0, "a/2", "");
-    cluster.pass(Duration::from_secs(1));
-    assert_eq!(cluster.shown("a/#"), ["a/1=new"]);
-    assert_eq!(cluster.shown("+"), ["b=x"]);
+    cluster.advance(Duration::from_secs(1));
+    assert_eq!(cluster.visible("a/#"), ["a/1=new"]);
+    assert_eq!(cluster.visible("+"), ["b=x"]);
     let sizes: Vec<(u64, u64)> = cluster.nodes.iter().map(Retained::size).collect();
     assert_eq!((sizes[0].0, sizes[0] == sizes[1], sizes[1] == sizes[2]), (2, true, true));
     assert!(cluster.nodes.iter().all(|node| node.refused() == 0));
 }
 
 #[test]
-fn what_has_expired_is_not_shown_and_one_node_removes_it() {
+fn expired_message_is_hidden_and_removed_by_one_node() {
     let mut cluster = Cluster::new(3);
     for (node, topic) in [(0, "a"), (1, "b")] {
         let expires_at = Some(cluster.now.at + Duration::from_secs(30));
         let message = Message { expires_at, ..message(topic, "x") };
         cluster.nodes[node].set(cluster.now, &message).unwrap();
     }
-    cluster.pass(Duration::from_secs(20));
-    assert_eq!(cluster.shown("#"), ["a=x", "b=x"]);
+    cluster.advance(Duration::from_secs(20));
+    assert_eq!(cluster.visible("#"), ["a=x", "b=x"]);
     // Remove the node that is responsible for expiring the first message.
     cluster.gone = 1;
-    cluster.tell();
-    cluster.pass(Duration::from_secs(10));
-    assert_eq!(cluster.shown("#"), [""; 0]);
-    cluster.pass(Duration::from_secs(120));
+    cluster.update_membership();
+    cluster.advance(Duration::from_secs(10));
+    assert_eq!(cluster.visible("#"), [""; 0]);
+    cluster.advance(Duration::from_secs(120));
     for node in &cluster.nodes[1..] {
-        assert_eq!((node.size(), node.looks.len()), ((0, 0), 0));
+        assert_eq!((node.size(), node.expiry_checks.len()), ((0, 0), 0));
     }
     // Two messages, one entry adopted from the departed node, and two tombstones.
     let written: u64 = cluster.nodes[1].metadata.digest().iter().map(|log| log.known).sum();
@@ -124,7 +124,7 @@ fn what_has_expired_is_not_shown_and_one_node_removes_it() {
 }
 
 #[test]
-fn what_does_not_fit_is_refused_and_the_former_one_stays() {
+fn message_over_a_limit_is_rejected_and_the_previous_one_stays() {
     let mut cluster = Cluster::new(1);
     cluster.set(0, "a", "x");
     let (node, now) = (&mut cluster.nodes[0], cluster.now);
@@ -137,14 +137,14 @@ fn what_does_not_fit_is_refused_and_the_former_one_stays() {
     assert_eq!(node.set(now, &message("c", "x")), Err(RetainedError::Full));
     let long = Message { payload: vec![b'y'; 990].into(), ..message("b", "") };
     assert_eq!(node.set(now, &long), Err(RetainedError::Full));
-    assert_eq!(shown(node, now, "#"), ["a=x", "b=x"]);
+    assert_eq!(visible(node, now, "#"), ["a=x", "b=x"]);
     node.set(now, &message("b", "")).unwrap();
     node.set(now, &message("c", "z")).unwrap();
-    assert_eq!(shown(node, now, "#"), ["a=x", "c=z"]);
+    assert_eq!(visible(node, now, "#"), ["a=x", "c=z"]);
 }
 
 #[test]
-fn it_outlives_a_stop_of_all_nodes() {
+fn retained_messages_survive_a_full_cluster_restart() {
     let mut cluster = Cluster::new(1);
     cluster.set(0, "a", "x");
     let expires_at = Some(cluster.now.at + Duration::from_secs(60));
@@ -152,18 +152,18 @@ fn it_outlives_a_stop_of_all_nodes() {
     let snapshot = cluster.nodes[0].snapshot(cluster.now);
     let mut later = Cluster::new(2);
     later.nodes[0].restore(later.now, &snapshot).unwrap();
-    assert_eq!(shown(&later.nodes[0], later.now, "#"), ["a=x", "b=y"]);
-    later.pass(Duration::from_secs(20));
-    assert_eq!(later.shown("#"), ["a=x", "b=y"]);
-    later.pass(Duration::from_secs(50));
-    assert_eq!(later.shown("#"), ["a=x"]);
+    assert_eq!(visible(&later.nodes[0], later.now, "#"), ["a=x", "b=y"]);
+    later.advance(Duration::from_secs(20));
+    assert_eq!(later.visible("#"), ["a=x", "b=y"]);
+    later.advance(Duration::from_secs(50));
+    assert_eq!(later.visible("#"), ["a=x"]);
     assert!(later.nodes[0].restore(later.now, b"nonsense").is_err());
-    assert_eq!(later.shown("#"), ["a=x"]);
+    assert_eq!(later.visible("#"), ["a=x"]);
 }
 
 /// The restore makes more changes than the metadata store reports individually.
 #[test]
-fn many_come_at_once() {
+fn large_snapshot_is_indexed_completely() {
     let mut cluster = Cluster::new(1);
     let (node, now) = (&mut cluster.nodes[0], cluster.now);
     for n in 0..5_000 {
@@ -173,26 +173,26 @@ fn many_come_at_once() {
     let mut other = Retained::new(now, boot(7), 1);
     other.set(now, &message("plant/7", "new")).unwrap();
     other.restore(now, &snapshot).unwrap();
-    assert_eq!(shown(&other, now, "plant/+").len(), 5_000);
+    assert_eq!(visible(&other, now, "plant/+").len(), 5_000);
     assert_eq!(other.size().0, 5_000);
 }
 
 #[test]
-fn what_a_later_version_has_written_is_kept_for_it_and_a_lie_is_not_shown() {
+fn newer_format_and_mismatched_key_are_stored_but_not_served() {
     let mut cluster = Cluster::new(1);
     let (node, now) = (&mut cluster.nodes[0], cluster.now);
     let key = |topic: &str| node.key(&TopicName::new(topic).unwrap());
     let (a, b) = (key("a"), key("b"));
     node.metadata.set(now.at, now.unix_ms, &a, Bytes::from_static(&[2, 7])).unwrap();
-    let lie = value::encode(now, &message("c", "x"));
-    node.metadata.set(now.at, now.unix_ms, &b, lie).unwrap();
+    let mismatched = value::encode(now, &message("c", "x"));
+    node.metadata.set(now.at, now.unix_ms, &b, mismatched).unwrap();
     node.handle_timeout(now);
-    assert_eq!((shown(node, now, "#"), node.size()), (vec![], (0, 0)));
+    assert_eq!((visible(node, now, "#"), node.size()), (vec![], (0, 0)));
     assert!(node.metadata.value(&a).is_some());
 }
 
 #[test]
-fn nonsense_is_counted() {
+fn malformed_update_is_counted() {
     let mut cluster = Cluster::new(2);
     let from = cluster.nodes[1].me.node.clone();
     cluster.nodes[0].handle_message(cluster.now, &from, b"nonsense");

@@ -10,11 +10,11 @@ use crate::now::Now;
 use crate::topic::TopicName;
 
 /// The format version. Nodes persist these values, so a released format must never change.
-const FORM: u8 = 1;
+const FORMAT_VERSION: u8 = 1;
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Head {
-    form: u8,
+struct Header {
+    version: u8,
     topic: TopicName,
     qos: Qos,
     expires_unix_ms: Option<u64>,
@@ -22,15 +22,15 @@ struct Head {
 }
 
 pub(super) fn encode(now: Now, message: &Message) -> Bytes {
-    let head = Head {
-        form: FORM,
+    let head = Header {
+        version: FORMAT_VERSION,
         topic: message.topic.clone(),
         qos: message.qos,
         expires_unix_ms: message.expires_at.map(|at| now.unix_ms_at(at)),
         properties: message.properties.clone(),
     };
-    let room = Vec::with_capacity(message.bytes());
-    let mut bytes = postcard::to_extend(&head, room).expect("strings, bytes and integers always serialize");
+    let buffer = Vec::with_capacity(message.bytes());
+    let mut bytes = postcard::to_extend(&head, buffer).expect("strings, bytes and integers always serialize");
     bytes.extend_from_slice(&message.payload);
     bytes.into()
 }
@@ -38,16 +38,16 @@ pub(super) fn encode(now: Now, message: &Message) -> Bytes {
 /// Decodes a stored value into the message and its expiry time in Unix milliseconds. The payload shares
 /// memory with `value`. Returns `None` if the value is malformed or in a newer format.
 pub(super) fn decode(now: Now, value: &Bytes) -> Option<(Message, Option<u64>)> {
-    if value.first() != Some(&FORM) {
+    if value.first() != Some(&FORMAT_VERSION) {
         return None;
     }
-    let (head, payload) = postcard::take_from_bytes::<Head>(value).ok()?;
+    let (head, payload) = postcard::take_from_bytes::<Header>(value).ok()?;
     let message = Message {
         topic: head.topic,
         payload: value.slice_ref(payload),
         qos: head.qos,
         retain: true,
-        expires_at: head.expires_unix_ms.map(|unix_ms| now.moment_of(unix_ms)),
+        expires_at: head.expires_unix_ms.map(|unix_ms| now.instant_at(unix_ms)),
         properties: head.properties,
     };
     Some((message, head.expires_unix_ms))
@@ -61,7 +61,7 @@ mod tests {
 
     #[test]
     #[expect(clippy::disallowed_methods, reason = "any instant will do")]
-    fn the_bytes_are_those_that_were_released() {
+    fn encoding_matches_the_released_format() {
         let now = Now { at: Instant::now(), unix_ms: 100 };
         let mut message = Message::new(TopicName::new("a/b").unwrap(), "hi");
         (message.qos, message.retain) = (Qos::ExactlyOnce, true);

@@ -13,7 +13,7 @@ use nodes::NodeSets;
 pub(crate) use nodes::{NodeSet, PeerIndex};
 
 use crate::fingerprint::{Fingerprint, FingerprintMap, Hasher, Levels, Probe, Shape};
-use crate::subscriptions::Sum;
+use crate::subscriptions::RouteChecksum;
 
 /// The maximum number of shapes looked up per topic. A node whose shapes would exceed it is sent every
 /// message.
@@ -30,15 +30,15 @@ pub(crate) struct Routes {
     /// The shapes of all nodes that are not in `over_shape_limit`.
     probes: Vec<Probe>,
     /// The nodes that are sent every message because their routes are not in sync.
-    all: NodeSet,
+    unsynced: NodeSet,
     /// The nodes that are sent every message because their shapes exceed `SHAPES_MAX`.
-    crowded: NodeSet,
+    over_shape_limit: NodeSet,
 }
 
 #[derive(Debug, Default)]
 struct Peer {
     shapes: Vec<Shape>,
-    sum: Sum,
+    checksum: RouteChecksum,
 }
 
 /// A fingerprint with four-byte alignment, which shrinks a table entry from 16 bytes to 12.
@@ -73,8 +73,8 @@ impl Routes {
             sets: NodeSets::default(),
             peers: BTreeMap::new(),
             probes: Vec::new(),
-            all: NodeSet::default(),
-            crowded: NodeSet::default(),
+            unsynced: NodeSet::default(),
+            over_shape_limit: NodeSet::default(),
         }
     }
 
@@ -94,13 +94,13 @@ impl Routes {
             if !nodes.contains(peer) {
                 continue;
             }
-            known.sum.remove(*route);
-            self.sets.give_back(*set);
+            known.checksum.remove(*route);
+            self.sets.release(*set);
             let left = nodes.without(peer);
             if left.is_empty() {
                 self.table.remove(&Halves::from(*route));
             } else {
-                *set = self.sets.take(left);
+                *set = self.sets.acquire(left);
             }
         }
         for route in added {
@@ -110,35 +110,35 @@ impl Routes {
             if nodes.contains(peer) {
                 continue;
             }
-            known.sum.add(*route);
-            let new = self.sets.take(nodes.with(peer));
+            known.checksum.add(*route);
+            let new = self.sets.acquire(nodes.with(peer));
             match set {
-                Entry::Occupied(mut set) => self.sets.give_back(set.insert(new)),
+                Entry::Occupied(mut set) => self.sets.release(set.insert(new)),
                 Entry::Vacant(set) => drop(set.insert(new)),
             }
         }
         if known.shapes != shapes {
             // One shape over the limit is enough to detect that it is exceeded.
             known.shapes = shapes.iter().take(SHAPES_MAX + 1).copied().collect();
-            self.try_shapes();
+            self.rebuild_probes();
         }
     }
 
     /// Removes a peer's routes and shapes, and stops sending it every message.
     pub(crate) fn remove(&mut self, peer: PeerIndex) {
-        self.all = self.all.without(peer);
+        self.unsynced = self.unsynced.without(peer);
         let Some(known) = self.peers.remove(&peer) else { return };
-        if known.sum.count > 0 {
+        if known.checksum.count > 0 {
             let sets = &mut self.sets;
             self.table.retain(|_, set| {
                 let nodes = sets.get(*set);
                 if !nodes.contains(peer) {
                     return true;
                 }
-                sets.give_back(*set);
+                sets.release(*set);
                 let left = nodes.without(peer);
                 if !left.is_empty() {
-                    *set = sets.take(left);
+                    *set = sets.acquire(left);
                 }
                 !left.is_empty()
             });
@@ -146,12 +146,12 @@ impl Routes {
                 self.table.shrink_to(self.table.len() * 2);
             }
         }
-        self.try_shapes();
+        self.rebuild_probes();
     }
 
     /// Returns the checksum of a peer's routes.
-    pub(crate) fn sum(&self, peer: PeerIndex) -> Sum {
-        self.peers.get(&peer).map_or_else(Sum::default, |peer| peer.sum)
+    pub(crate) fn checksum(&self, peer: PeerIndex) -> RouteChecksum {
+        self.peers.get(&peer).map_or_else(RouteChecksum::default, |peer| peer.checksum)
     }
 
     /// Returns the nodes that have a route for `topic`. The result may include false positives.
@@ -164,34 +164,34 @@ impl Routes {
     /// positives.
     pub(crate) fn find_at(&self, levels: &Levels) -> NodeSet {
         let found = self.probes.iter().filter_map(|probe| self.table.get(&levels.at(probe)?.into()));
-        found.fold(self.all.union(self.crowded), |nodes, set| nodes.union(self.sets.get(*set)))
+        found.fold(self.unsynced.union(self.over_shape_limit), |nodes, set| nodes.union(self.sets.get(*set)))
     }
 
     /// Sets whether a peer is sent every message, which is needed while its routes are not in sync.
-    pub(crate) fn set_all(&mut self, peer: PeerIndex, is_sent_all: bool) {
-        self.all = if is_sent_all { self.all.with(peer) } else { self.all.without(peer) };
+    pub(crate) fn set_forward_all(&mut self, peer: PeerIndex, is_sent_all: bool) {
+        self.unsynced = if is_sent_all { self.unsynced.with(peer) } else { self.unsynced.without(peer) };
     }
 
     /// Returns the value last passed to [`set_forward_all`](Self::set_forward_all) for a peer.
     #[cfg(test)]
-    pub(crate) fn has_all(&self, peer: PeerIndex) -> bool {
-        self.all.contains(peer)
+    pub(crate) fn forwards_all(&self, peer: PeerIndex) -> bool {
+        self.unsynced.contains(peer)
     }
 
     /// Returns the nodes that are sent every message because their clients use too many filter shapes.
-    pub(crate) fn crowded(&self) -> NodeSet {
-        self.crowded
+    pub(crate) fn over_shape_limit(&self) -> NodeSet {
+        self.over_shape_limit
     }
 
     /// Rebuilds the list of shapes to look up, after a peer's shapes have changed.
-    fn try_shapes(&mut self) {
+    fn rebuild_probes(&mut self) {
         let mut shapes = BTreeSet::new();
-        self.crowded = NodeSet::default();
+        self.over_shape_limit = NodeSet::default();
         for (peer, known) in &self.peers {
             let new: BTreeSet<Shape> =
                 known.shapes.iter().filter(|shape| !shapes.contains(*shape)).copied().collect();
             if shapes.len() + new.len() > SHAPES_MAX {
-                self.crowded = self.crowded.with(*peer);
+                self.over_shape_limit = self.over_shape_limit.with(*peer);
             } else {
                 shapes.extend(new);
             }

@@ -79,30 +79,30 @@ impl Iterator for Nodes {
 pub(super) struct NodeSets {
     /// Each set with the number of routes that refer to it.
     sets: Slab<(NodeSet, u32)>,
-    numbers: BTreeMap<NodeSet, u32>,
+    ids: BTreeMap<NodeSet, u32>,
 }
 
 impl NodeSets {
     #[inline]
-    pub(super) fn get(&self, number: u32) -> NodeSet {
-        self.sets.get(number as usize).map_or_else(NodeSet::default, |(nodes, _)| *nodes)
+    pub(super) fn get(&self, id: u32) -> NodeSet {
+        self.sets.get(id as usize).map_or_else(NodeSet::default, |(nodes, _)| *nodes)
     }
 
     /// Returns the ID of `nodes`, interning the set if necessary, and increments its reference count.
-    pub(super) fn take(&mut self, nodes: NodeSet) -> u32 {
+    pub(super) fn acquire(&mut self, nodes: NodeSet) -> u32 {
         // The cast is safe: there are no more sets than routes, and the routes fit in memory.
-        let number = *self.numbers.entry(nodes).or_insert_with(|| self.sets.insert((nodes, 0)) as u32);
-        self.sets[number as usize].1 += 1;
-        number
+        let id = *self.ids.entry(nodes).or_insert_with(|| self.sets.insert((nodes, 0)) as u32);
+        self.sets[id as usize].1 += 1;
+        id
     }
 
     /// Decrements the reference count of a set, and frees the set at zero.
-    pub(super) fn give_back(&mut self, number: u32) {
-        let (nodes, routes) = &mut self.sets[number as usize];
+    pub(super) fn release(&mut self, id: u32) {
+        let (nodes, routes) = &mut self.sets[id as usize];
         *routes -= 1;
         if *routes == 0 {
-            self.numbers.remove(nodes);
-            self.sets.remove(number as usize);
+            self.ids.remove(nodes);
+            self.sets.remove(id as usize);
         }
     }
 
@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_node_of_the_largest_cluster_has_its_place() {
+    fn node_set_holds_every_peer_index() {
         let all = (0..=u8::MAX).map(PeerIndex).fold(NodeSet::default(), NodeSet::with);
         assert!(all.into_iter().eq((0..=u8::MAX).map(PeerIndex)));
         for peer in [0, 127, 128, 255].map(PeerIndex) {

@@ -14,7 +14,7 @@ fn hasher() -> Hasher {
 }
 
 /// Applies a node's pending route changes to `routes`, as a sync between nodes would.
-fn tell(routes: &mut Routes, peer: PeerIndex, subscriptions: &mut Subscriptions) {
+fn sync_routes(routes: &mut Routes, peer: PeerIndex, subscriptions: &mut Subscriptions) {
     let changes = subscriptions.take_changes();
     routes.change(peer, &changes.added, &changes.removed, &subscriptions.shapes());
 }
@@ -29,7 +29,7 @@ fn found(routes: &Routes, text: &str) -> Vec<u8> {
 
 proptest! {
     #[test]
-    fn each_node_is_found_whose_subscribers_want_a_topic(
+    fn lookup_finds_every_node_with_a_matching_subscriber(
         steps in prop::collection::vec((0..4_u8, samples::filter(), 0..4_u8), 1..80),
         topics in prop::collection::vec(samples::topic(), 1..12),
         gone in prop::option::of(0..4_u8),
@@ -47,17 +47,17 @@ proptest! {
                 filters.insert((node, filter));
             }
             if what == 2 {
-                tell(&mut routes, PeerIndex(node), subscriptions);
+                sync_routes(&mut routes, PeerIndex(node), subscriptions);
             }
         }
         for (peer, subscriptions) in (0..).map(PeerIndex).zip(&mut nodes) {
-            tell(&mut routes, peer, subscriptions);
-            prop_assert_eq!(routes.sum(peer), subscriptions.sum());
+            sync_routes(&mut routes, peer, subscriptions);
+            prop_assert_eq!(routes.checksum(peer), subscriptions.checksum());
         }
         if let Some(gone) = gone {
             routes.remove(PeerIndex(gone));
             filters.retain(|(node, _)| *node != gone);
-            prop_assert_eq!(routes.sum(PeerIndex(gone)), Sum::default());
+            prop_assert_eq!(routes.checksum(PeerIndex(gone)), RouteChecksum::default());
         }
         for topic in topics {
             let wanted = filters.iter().filter(|(_, filter)| filter.matches(&topic)).map(|(node, _)| PeerIndex(*node));
@@ -70,32 +70,32 @@ proptest! {
 }
 
 #[test]
-fn what_is_told_twice_counts_once() {
+fn duplicate_route_changes_are_ignored() {
     let (mut routes, peer) = (Routes::new(hasher()), PeerIndex(127));
     let filter = Filter::new("a/+").unwrap();
     let (route, shapes) = ([hasher().filter(&filter)], [Shape::of(&filter)]);
     routes.change(peer, &[route[0], route[0]], &[], &shapes);
-    assert_eq!(routes.sum(peer), Sum { count: 1, xor: route[0].0 });
+    assert_eq!(routes.checksum(peer), RouteChecksum { count: 1, xor: route[0].0 });
     assert_eq!(found(&routes, "a/b"), [127]);
     routes.change(peer, &[], &[route[0], route[0]], &[]);
-    assert_eq!((routes.sum(peer), found(&routes, "a/b")), (Sum::default(), vec![]));
+    assert_eq!((routes.checksum(peer), found(&routes, "a/b")), (RouteChecksum::default(), vec![]));
 }
 
 #[test]
-fn a_node_whose_routes_are_not_known_is_sent_everything() {
+fn unsynced_node_is_sent_every_message() {
     let mut routes = Routes::new(hasher());
-    routes.set_all(PeerIndex(3), true);
-    assert!(routes.has_all(PeerIndex(3)));
+    routes.set_forward_all(PeerIndex(3), true);
+    assert!(routes.forwards_all(PeerIndex(3)));
     assert_eq!(found(&routes, "$SYS/a"), [3]);
-    routes.set_all(PeerIndex(3), false);
+    routes.set_forward_all(PeerIndex(3), false);
     assert_eq!(found(&routes, "a"), []);
-    routes.set_all(PeerIndex(3), true);
+    routes.set_forward_all(PeerIndex(3), true);
     routes.remove(PeerIndex(3));
     assert_eq!(found(&routes, "a"), []);
 }
 
 #[test]
-fn a_node_with_too_many_shapes_is_sent_everything_and_harms_no_other() {
+fn node_with_too_many_shapes_is_sent_every_message_without_affecting_others() {
     let mut routes = Routes::new(hasher());
     let shape = |plus: u32| Shape::try_from((16, plus, false)).unwrap();
     let many: Vec<Shape> = (0..10_000).map(shape).collect();
@@ -103,29 +103,29 @@ fn a_node_with_too_many_shapes_is_sent_everything_and_harms_no_other() {
     let filter = Filter::new("a/+").unwrap();
     routes.change(PeerIndex(2), &[hasher().filter(&filter)], &[], &[Shape::of(&filter)]);
     assert_eq!((found(&routes, "a/b"), found(&routes, "b")), (vec![1, 2], vec![1]));
-    assert_eq!((routes.probes.len(), routes.crowded().into_iter().count()), (1, 1));
+    assert_eq!((routes.probes.len(), routes.over_shape_limit().into_iter().count()), (1, 1));
     routes.change(PeerIndex(1), &[], &[], &many[..10]);
     assert_eq!((found(&routes, "b"), routes.probes.len()), (vec![], 11));
 }
 
 /// Estimates the table's memory usage: one entry and one control byte per bucket, with an eighth of the
 /// buckets empty.
-fn bytes_of_table(routes: &Routes) -> usize {
-    let places = (routes.table.capacity() * 8 / 7).next_power_of_two();
-    places * (size_of::<(Halves, u32)>() + 1)
+fn table_bytes(routes: &Routes) -> usize {
+    let buckets = (routes.table.capacity() * 8 / 7).next_power_of_two();
+    buckets * (size_of::<(Halves, u32)>() + 1)
 }
 
 #[test]
-fn a_route_takes_forty_bytes_at_most() {
+fn route_uses_at_most_forty_bytes() {
     let mut routes = Routes::new(hasher());
     // One route more than the next smaller table holds, which gives the lowest load factor during growth.
     let count = (1 << 17) / 8 * 7 + 1;
     let all: Vec<Fingerprint> =
         (0..count).map(|n: u64| Fingerprint(n.wrapping_mul(0x9e37_79b9_7f4a_7c15))).collect();
     routes.change(PeerIndex(1), &all, &[], &[]);
-    assert_eq!(routes.sum(PeerIndex(1)).count, count);
-    let bytes = bytes_of_table(&routes) as f64 / count as f64;
+    assert_eq!(routes.checksum(PeerIndex(1)).count, count);
+    let bytes = table_bytes(&routes) as f64 / count as f64;
     assert!(bytes > 25.0 && bytes <= 40.0, "{bytes} B");
     routes.remove(PeerIndex(1));
-    assert!(bytes_of_table(&routes) < 100, "the table shrinks");
+    assert!(table_bytes(&routes) < 100, "the table shrinks");
 }

@@ -6,13 +6,13 @@
 //! until a node reports a ready member. Messages that a member leaves unacknowledged when it disconnects are
 //! treated as if they had been published on its node.
 
-mod early;
 mod group;
 mod members;
 mod peer;
 mod peers;
+mod protocol;
 mod queue;
-mod talking;
+mod replay_buffer;
 mod wire;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -22,10 +22,10 @@ use std::time::{Duration, Instant};
 use phalanx_base::{Boot, NodeId};
 use slab::Slab;
 
-use early::Early;
-use group::{Drawn, Group, Standing};
+use group::{Group, GroupStatus, Target};
 use members::Member;
-use peer::{Bound, Heard, Peer};
+use peer::{Assignment, Peer, Received};
+use replay_buffer::ReplayBuffer;
 
 use crate::exchange::Receipt;
 use crate::filter::Filter;
@@ -42,10 +42,10 @@ const GROUPS_MAX: usize = 64 << 10;
 const SHAPES_MAX: usize = 64;
 
 /// The longest that a new member waits for other nodes to learn of its group.
-const KNOWN_DEADLINE: Duration = Duration::from_secs(2);
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The maximum number of ready members whose capacities are added up for a status report.
-const ROOMS_MAX: usize = 64;
+const CAPACITY_SAMPLE_MAX: usize = 64;
 
 /// A message that is assigned to a member of a share group.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,20 +69,20 @@ pub(crate) struct Shares {
     members: BTreeMap<SubscriberId, Member>,
     peers: BTreeMap<NodeId, Peer>,
     /// The last epoch assigned to a peer. Incremented whenever a peer is added.
-    meetings: u64,
+    last_epoch: u64,
     /// The sequence numbers received from removed peers, kept to detect duplicates if the same boot returns.
-    former: VecDeque<(Boot, Heard)>,
+    removed_peers: VecDeque<(Boot, Received)>,
     /// The version of the last group status report that this node sent.
     version: u64,
     /// Whether some live peer has not reported all its groups yet.
-    is_early: bool,
-    early: Early,
+    awaits_groups: bool,
+    replay: ReplayBuffer,
     /// Messages assigned to local members, waiting to be polled.
     out: VecDeque<Shared>,
     /// Settled publish receipts: the message has reached a member's node or the group's queue.
-    taken: VecDeque<Receipt>,
+    settled_publishes: VecDeque<Receipt>,
     /// Settled subscribe receipts: all nodes know the group, or the wait timed out.
-    known: VecDeque<Receipt>,
+    settled_subscribes: VecDeque<Receipt>,
     deadlines: VecDeque<(Instant, Receipt, Filter)>,
     lost: u64,
 }
@@ -96,14 +96,14 @@ impl Shares {
             index: Subscriptions::new(hasher),
             members: BTreeMap::new(),
             peers: BTreeMap::new(),
-            meetings: 0,
-            former: VecDeque::new(),
+            last_epoch: 0,
+            removed_peers: VecDeque::new(),
             version: 0,
-            is_early: false,
-            early: Early::default(),
+            awaits_groups: false,
+            replay: ReplayBuffer::default(),
             out: VecDeque::new(),
-            taken: VecDeque::new(),
-            known: VecDeque::new(),
+            settled_publishes: VecDeque::new(),
+            settled_subscribes: VecDeque::new(),
             deadlines: VecDeque::new(),
             lost: 0,
         }
@@ -115,9 +115,9 @@ impl Shares {
     }
 
     /// Returns whether the group `name` already exists or the limits allow creating it.
-    pub(crate) fn has_room(&self, name: &Filter, topics: &Filter) -> bool {
-        let is_dear = || self.index.is_new_shape(topics) && self.index.shapes().len() >= SHAPES_MAX;
-        self.by_name.contains_key(name) || self.groups.len() < GROUPS_MAX && !is_dear()
+    pub(crate) fn allows_group(&self, name: &Filter, topics: &Filter) -> bool {
+        let exceeds_shapes = || self.index.is_new_shape(topics) && self.index.shapes().len() >= SHAPES_MAX;
+        self.by_name.contains_key(name) || self.groups.len() < GROUPS_MAX && !exceeds_shapes()
     }
 
     /// Assigns a message to one member of each matching group. Returns the number of remote acknowledgements
@@ -129,8 +129,8 @@ impl Shares {
         message: &Arc<Message>,
         receipt: Receipt,
     ) -> usize {
-        if self.is_early {
-            self.early.push(now, message);
+        if self.awaits_groups {
+            self.replay.push(now, message);
         }
         if self.groups.is_empty() {
             return 0;
@@ -151,21 +151,21 @@ impl Shares {
         self.groups[at].subscribers.push(receipt);
         self.settle_subscribers(at);
         // A receipt that settles immediately is not reported.
-        let is_known = self.known.pop_back_if(|known| *known == receipt).is_some();
+        let is_known = self.settled_subscribes.pop_back_if(|known| *known == receipt).is_some();
         if !is_known {
-            self.deadlines.push_back((now.at + KNOWN_DEADLINE, receipt, name.clone()));
+            self.deadlines.push_back((now.at + PROPAGATION_TIMEOUT, receipt, name.clone()));
         }
         !is_known
     }
 
     /// Returns the next publish receipt whose message has reached another node or its group's queue.
-    pub(crate) fn poll_taken(&mut self) -> Option<Receipt> {
-        self.taken.pop_front()
+    pub(crate) fn poll_settled_publish(&mut self) -> Option<Receipt> {
+        self.settled_publishes.pop_front()
     }
 
     /// Returns the next subscribe receipt that no longer waits for peers to learn of its group.
-    pub(crate) fn poll_known(&mut self) -> Option<Receipt> {
-        self.known.pop_front()
+    pub(crate) fn poll_settled_subscribe(&mut self) -> Option<Receipt> {
+        self.settled_subscribes.pop_front()
     }
 
     /// Returns when [`handle_timeout`](Self::handle_timeout) must next be called. Any other call may change
@@ -178,7 +178,7 @@ impl Shares {
     /// Ends expired retry backoffs and settles the subscribe receipts that have timed out.
     pub(crate) fn handle_timeout(&mut self, now: Now) {
         for peer in self.peers.values_mut() {
-            peer.rests_until = peer.rests_until.filter(|until| *until > now.at);
+            peer.retry_at = peer.retry_at.filter(|until| *until > now.at);
         }
         while let Some((_, receipt, name)) = self.deadlines.pop_front_if(|(deadline, ..)| *deadline <= now.at)
         {
@@ -187,7 +187,7 @@ impl Shares {
                 let at = group.subscribers.iter().position(|waits| *waits == receipt)?;
                 Some(group.subscribers.swap_remove(at))
             });
-            self.known.extend(waits);
+            self.settled_subscribes.extend(waits);
         }
     }
 
@@ -197,7 +197,7 @@ impl Shares {
     }
 
     /// Requeues messages that disconnected members left unacknowledged. `messages` must be in delivery order.
-    pub(crate) fn give_back(&mut self, now: Now, messages: Vec<(Filter, Arc<Message>)>) {
+    pub(crate) fn requeue(&mut self, now: Now, messages: Vec<(Filter, Arc<Message>)>) {
         let mut groups = BTreeMap::<usize, Vec<_>>::new();
         for (name, message) in messages {
             if let Some(&at) = self.by_name.get(&name) {
@@ -206,7 +206,7 @@ impl Shares {
         }
         for (at, messages) in groups {
             self.lost += self.groups[at].queue.put_back(messages);
-            self.serve(now, at);
+            self.drain_queue(now, at);
         }
     }
 
@@ -217,9 +217,9 @@ impl Shares {
 
     /// Returns whether no message is in flight to another node or queued for a group with a connected member.
     pub(crate) fn has_delivered(&self) -> bool {
-        let lives = |node: &NodeId| self.peers.get(node).is_some_and(Peer::takes);
-        let waits = |group: &Group| group.queue.len() > 0 && group.is_present(lives);
-        self.peers.values().filter(|peer| peer.takes()).all(Peer::is_idle)
+        let lives = |node: &NodeId| self.peers.get(node).is_some_and(Peer::can_receive);
+        let waits = |group: &Group| group.queue.len() > 0 && group.has_connected_member(lives);
+        self.peers.values().filter(|peer| peer.can_receive()).all(Peer::is_idle)
             && !self.groups.iter().any(|(_, group)| waits(group))
     }
 
@@ -227,85 +227,89 @@ impl Shares {
     /// for another node's acknowledgement.
     fn offer(&mut self, now: Now, at: usize, message: &Arc<Message>, receipt: Option<Receipt>) -> bool {
         if self.groups[at].queue.is_empty(now)
-            && let Some(drawn) = self.draw(at)
+            && let Some(target) = self.pick_target(at)
         {
-            let is_elsewhere = drawn != Drawn::Here;
-            self.hand_over(at, drawn, message.clone(), receipt);
-            return is_elsewhere && receipt.is_some();
+            let is_remote = target != Target::Local;
+            self.dispatch(at, target, message.clone(), receipt);
+            return is_remote && receipt.is_some();
         }
-        let is_present = self.groups[at].is_present(|node| self.peers.get(node).is_some_and(Peer::takes));
-        if is_present || message.qos > Qos::AtMostOnce {
-            self.lost += self.groups[at].queue.push(message.clone(), is_present);
+        let has_connected =
+            self.groups[at].has_connected_member(|node| self.peers.get(node).is_some_and(Peer::can_receive));
+        if has_connected || message.qos > Qos::AtMostOnce {
+            self.lost += self.groups[at].queue.push(message.clone(), has_connected);
         }
         false
     }
 
     /// Assigns the queued messages of the group `at` for as long as a member is ready.
-    fn serve(&mut self, now: Now, at: usize) {
-        while self.serve_one(now, at) {}
+    fn drain_queue(&mut self, now: Now, at: usize) {
+        while self.dispatch_one(now, at) {}
     }
 
-    fn serve_one(&mut self, now: Now, at: usize) -> bool {
+    fn dispatch_one(&mut self, now: Now, at: usize) -> bool {
         if self.groups.get_mut(at).is_none_or(|group| group.queue.is_empty(now)) {
             return false;
         }
-        let Some(drawn) = self.draw(at) else { return false };
+        let Some(target) = self.pick_target(at) else { return false };
         let Some(message) = self.groups[at].queue.pop() else { return false };
-        self.hand_over(at, drawn, message, None);
+        self.dispatch(at, target, message, None);
         true
     }
 
-    fn draw(&mut self, at: usize) -> Option<Drawn> {
+    fn pick_target(&mut self, at: usize) -> Option<Target> {
         let peers = &self.peers;
-        self.groups[at].draw(|node| peers.get(node).is_some_and(Peer::has_room))
+        self.groups[at].pick_target(|node| peers.get(node).is_some_and(Peer::has_capacity))
     }
 
-    fn hand_over(&mut self, at: usize, drawn: Drawn, message: Arc<Message>, receipt: Option<Receipt>) {
+    fn dispatch(&mut self, at: usize, target: Target, message: Arc<Message>, receipt: Option<Receipt>) {
         let group = &mut self.groups[at];
-        match drawn {
-            Drawn::Here => self.give(at, message),
-            Drawn::There(node) => {
-                group.hold(&node);
-                let bound = Bound { at: 0, group: group.name.clone(), message, receipt };
+        match target {
+            Target::Local => self.deliver_locally(at, message),
+            Target::Remote(node) => {
+                group.add_in_flight(&node);
+                let assignment = Assignment { index: 0, group: group.name.clone(), message, receipt };
                 if let Some(peer) = self.peers.get_mut(&node) {
-                    peer.push(bound);
+                    peer.push(assignment);
                 }
             }
         }
     }
 
     /// Delivers a message to the local member whose turn it is. The caller ensures that one is ready.
-    fn give(&mut self, at: usize, message: Arc<Message>) {
+    fn deliver_locally(&mut self, at: usize, message: Arc<Message>) {
         let group = &mut self.groups[at];
         let Some(delivery) = group.take_turn(message) else { return };
-        let who = delivery.to;
+        let subscriber = delivery.to;
         self.out.push_back(Shared { group: group.name.clone(), delivery });
-        let Some(member) = self.members.get_mut(&who) else { return };
-        member.room = member.room.map(|room| room.saturating_sub(1));
-        if member.room == Some(0) {
+        let Some(member) = self.members.get_mut(&subscriber) else { return };
+        member.capacity = member.capacity.map(|capacity| capacity.saturating_sub(1));
+        if member.capacity == Some(0) {
             for at in &member.groups {
-                self.groups[*at].follow(who, Some(0));
+                self.groups[*at].set_capacity(subscriber, Some(0));
             }
         }
     }
 
     /// Returns the status of a group's members on this node.
-    fn standing(&self, name: &Filter) -> Standing {
+    fn local_status(&self, name: &Filter) -> GroupStatus {
         let Some(group) = self.by_name.get(name).map(|at| &self.groups[*at]) else {
-            return Standing::default();
+            return GroupStatus::default();
         };
-        let rooms = group.ready().take(ROOMS_MAX).filter_map(|who| self.members.get(&who)?.room);
-        Standing { room: rooms.fold(0, u32::saturating_add), ..group.standing() }
+        let capacities = group
+            .ready()
+            .take(CAPACITY_SAMPLE_MAX)
+            .filter_map(|subscriber| self.members.get(&subscriber)?.capacity);
+        GroupStatus { capacity: capacities.fold(0, u32::saturating_add), ..group.status() }
     }
 
     /// Returns the key of the group `name`, creating the group if necessary. Returns `None` if `name` is not
     /// a shared subscription.
-    fn open(&mut self, name: &Filter) -> Option<usize> {
+    fn get_or_create_group(&mut self, name: &Filter) -> Option<usize> {
         if let Some(at) = self.by_name.get(name) {
             return Some(*at);
         }
         let topics = name.shared()?;
-        let group = Group::new(name.clone(), topics.clone(), self.early.end());
+        let group = Group::new(name.clone(), topics.clone(), self.replay.end());
         let at = self.groups.insert(group);
         self.by_name.insert(name.clone(), at);
         self.index.insert(SubscriberId(at as u64), &topics, Subscription::default());
@@ -315,14 +319,14 @@ impl Shares {
     }
 
     /// Removes a group and its queued messages if it has no members on any node.
-    fn close_unused(&mut self, at: usize) {
-        if !self.groups[at].is_over() {
+    fn remove_if_unused(&mut self, at: usize) {
+        if !self.groups[at].is_unused() {
             return;
         }
         let group = self.groups.remove(at);
         self.by_name.remove(&group.name);
         self.index.remove(SubscriberId(at as u64), &group.topics);
         self.index.take_changes();
-        self.known.extend(group.subscribers);
+        self.settled_subscribes.extend(group.subscribers);
     }
 }

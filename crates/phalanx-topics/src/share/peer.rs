@@ -13,10 +13,10 @@ use crate::message::{Message, Qos};
 use crate::now::Now;
 
 /// The maximum number of bytes assigned to one peer. Further messages wait in their group's queue.
-const BOUND_BYTES_MAX: usize = 4 << 20;
+const ASSIGNED_BYTES_MAX: usize = 4 << 20;
 
 /// The maximum number of group reports in one request. With the longest names, they take half a megabyte.
-const NEWS_MAX: usize = 512;
+const REPORTS_MAX: usize = 512;
 
 /// The maximum number of messages in one request, so that the response has space to report on each message's
 /// group.
@@ -26,13 +26,13 @@ const BATCH_MAX: usize = 512;
 const BATCH_BYTES_MAX: usize = 400 << 10;
 
 /// The delay before retrying after a failed request.
-const REST: Duration = Duration::from_millis(250);
+const RETRY_BACKOFF: Duration = Duration::from_millis(250);
 
 /// A message that is assigned to a group's members on another node.
 #[derive(Debug)]
-pub(super) struct Bound {
+pub(super) struct Assignment {
     /// The message's index in its batch, set when it is added to one.
-    pub(super) at: u32,
+    pub(super) index: u32,
     pub(super) group: Filter,
     pub(super) message: Arc<Message>,
     /// The publisher's receipt, if the publisher waits for the acknowledgement.
@@ -43,41 +43,41 @@ pub(super) struct Bound {
 pub(super) struct Peer {
     pub(super) boot: Boot,
     /// The epoch of this node's requests to the peer. A peer that is added again gets a higher one.
-    pub(super) meeting: u64,
+    pub(super) epoch: u64,
     pub(super) is_live: bool,
     /// Whether the peer supports share groups. Versions before 0.1.5 do not.
-    pub(super) is_able: bool,
+    pub(super) is_supported: bool,
     /// Whether the peer has started to report its groups since it was added. `has_reported_all` is set once
     /// it has finished.
-    pub(super) has_told_some: bool,
-    pub(super) has_told: bool,
+    pub(super) has_reported_some: bool,
+    pub(super) has_reported_all: bool,
     /// Whether the peer has acknowledged the start of this node's group list. `has_all` is set once it has
     /// the full list.
     has_begun: bool,
     has_all: bool,
     /// The groups whose status must be reported to the peer.
-    news: BTreeSet<Filter>,
-    bound: VecDeque<Bound>,
+    unreported: BTreeSet<Filter>,
+    queued: VecDeque<Assignment>,
     /// The messages of the current batch, kept until the peer responds.
-    given: Vec<Bound>,
+    unacked: Vec<Assignment>,
     /// The total size of the messages in `queued` and `unacked`.
     bytes: usize,
     batch: u64,
-    questions: u64,
-    under_way: Option<UnderWay>,
+    requests_sent: u64,
+    in_flight: Option<InFlight>,
     /// Whether a large message did not fit beside the last request's reports. If so, the next request carries
     /// no reports.
-    is_crowded: bool,
-    pub(super) rests_until: Option<Instant>,
-    pub(super) heard: Heard,
+    messages_deferred: bool,
+    pub(super) retry_at: Option<Instant>,
+    pub(super) received: Received,
 }
 
 /// The latest sequence numbers received from a peer, used to discard duplicates.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Heard {
+pub(super) struct Received {
     /// The peer's latest epoch. Its sequence numbers restart with each epoch.
-    pub(super) meeting: u64,
-    pub(super) question: u64,
+    pub(super) epoch: u64,
+    pub(super) request: u64,
     /// The number of the peer's last batch. `refused` lists the messages of that batch that no local member
     /// could accept.
     pub(super) batch: u64,
@@ -86,16 +86,16 @@ pub(super) struct Heard {
 
 /// The group reports in a request that is awaiting its response.
 #[derive(Debug)]
-struct UnderWay {
+struct InFlight {
     groups: Vec<Filter>,
     is_all: bool,
 }
 
 /// The header fields and the groups to report in the next request to a peer.
 #[derive(Debug)]
-pub(super) struct Asked {
-    pub(super) question: u64,
-    pub(super) begins: bool,
+pub(super) struct RequestPlan {
+    pub(super) request: u64,
+    pub(super) is_reset: bool,
     pub(super) is_all: bool,
     pub(super) groups: Vec<Filter>,
     pub(super) batch: u64,
@@ -103,57 +103,57 @@ pub(super) struct Asked {
 
 /// The effects of a peer's response.
 #[derive(Debug, Default)]
-pub(super) struct Answered {
+pub(super) struct ResponseOutcome {
     /// The groups whose reports the peer has acknowledged.
     pub(super) known: Vec<Filter>,
     /// The messages that the peer's members accepted.
-    pub(super) taken: Vec<Bound>,
+    pub(super) accepted: Vec<Assignment>,
     /// The messages that must be reassigned, in their original order.
-    pub(super) back: Vec<Bound>,
+    pub(super) returned: Vec<Assignment>,
 }
 
 impl Peer {
-    pub(super) fn new(boot: Boot, meeting: u64, groups: BTreeSet<Filter>, heard: Heard) -> Self {
+    pub(super) fn new(boot: Boot, epoch: u64, groups: BTreeSet<Filter>, received: Received) -> Self {
         Self {
             boot,
-            meeting,
+            epoch,
             is_live: false,
-            is_able: true,
-            has_told_some: false,
-            has_told: false,
+            is_supported: true,
+            has_reported_some: false,
+            has_reported_all: false,
             has_begun: false,
             has_all: false,
-            news: groups,
-            bound: VecDeque::new(),
-            given: Vec::new(),
+            unreported: groups,
+            queued: VecDeque::new(),
+            unacked: Vec::new(),
             bytes: 0,
             batch: 0,
-            questions: 0,
-            under_way: None,
-            is_crowded: false,
-            rests_until: None,
-            heard,
+            requests_sent: 0,
+            in_flight: None,
+            messages_deferred: false,
+            retry_at: None,
+            received,
         }
     }
 
     /// Returns whether the peer is alive and supports share groups.
-    pub(super) fn takes(&self) -> bool {
-        self.is_live && self.is_able
+    pub(super) fn can_receive(&self) -> bool {
+        self.is_live && self.is_supported
     }
 
     /// Returns whether more messages can be assigned to the peer.
-    pub(super) fn has_room(&self) -> bool {
-        self.takes() && self.bytes < BOUND_BYTES_MAX
+    pub(super) fn has_capacity(&self) -> bool {
+        self.can_receive() && self.bytes < ASSIGNED_BYTES_MAX
     }
 
     /// Returns whether no messages are queued for or in flight to the peer.
     pub(super) fn is_idle(&self) -> bool {
-        self.bound.is_empty() && self.given.is_empty()
+        self.queued.is_empty() && self.unacked.is_empty()
     }
 
     /// Schedules a status report of `group` for the next request to the peer.
-    pub(super) fn tell(&mut self, group: &Filter) {
-        self.news.insert(group.clone());
+    pub(super) fn schedule_report(&mut self, group: &Filter) {
+        self.unreported.insert(group.clone());
     }
 
     /// Returns whether the peer has acknowledged the start of this node's group list.
@@ -162,141 +162,151 @@ impl Peer {
     }
 
     /// Restarts the group list with `groups`, because the peer has lost its state for this node.
-    pub(super) fn begin_anew(&mut self, groups: BTreeSet<Filter>) {
-        (self.has_begun, self.has_all, self.news) = (false, false, groups);
+    pub(super) fn restart_sync(&mut self, groups: BTreeSet<Filter>) {
+        (self.has_begun, self.has_all, self.unreported) = (false, false, groups);
     }
 
-    pub(super) fn push(&mut self, bound: Bound) {
-        self.bytes += bound.message.bytes();
-        self.bound.push_back(bound);
+    pub(super) fn push(&mut self, assignment: Assignment) {
+        self.bytes += assignment.message.bytes();
+        self.queued.push_back(assignment);
     }
 
     /// Returns whether there is something to send to the peer and a request can be sent now. `needs_groups`
     /// is set if this node is waiting to learn the peer's groups.
-    pub(super) fn is_due(&self, now: Now, is_curious: bool) -> bool {
-        let has_to_begin = !self.has_all && self.heard.question > 0 || is_curious && !self.has_told;
-        self.takes()
-            && self.under_way.is_none()
-            && self.rests_until.is_none_or(|until| until <= now.at)
-            && (!self.news.is_empty() || !self.is_idle() || has_to_begin && !self.has_all)
+    pub(super) fn is_due(&self, now: Now, needs_groups: bool) -> bool {
+        let has_to_begin =
+            !self.has_all && self.received.request > 0 || needs_groups && !self.has_reported_all;
+        self.can_receive()
+            && self.in_flight.is_none()
+            && self.retry_at.is_none_or(|until| until <= now.at)
+            && (!self.unreported.is_empty() || !self.is_idle() || has_to_begin && !self.has_all)
     }
 
     /// Prepares the next request and marks it as in flight. [`unacked`](Self::unacked) returns its messages.
-    pub(super) fn ask(&mut self) -> Asked {
+    pub(super) fn start_request(&mut self) -> RequestPlan {
         let mut groups = Vec::new();
-        if !self.is_crowded {
-            while groups.len() < NEWS_MAX
-                && let Some(group) = self.news.pop_first()
+        if !self.messages_deferred {
+            while groups.len() < REPORTS_MAX
+                && let Some(group) = self.unreported.pop_first()
             {
                 groups.push(group);
             }
         }
-        if self.given.is_empty() {
+        if self.unacked.is_empty() {
             self.fill_batch(groups.is_empty());
         }
-        self.is_crowded = self.given.is_empty() && !self.bound.is_empty();
-        let is_all = self.news.is_empty();
-        self.questions += 1;
-        self.under_way = Some(UnderWay { groups: groups.clone(), is_all });
-        Asked { question: self.questions, begins: !self.has_begun, is_all, groups, batch: self.batch }
+        self.messages_deferred = self.unacked.is_empty() && !self.queued.is_empty();
+        let is_all = self.unreported.is_empty();
+        self.requests_sent += 1;
+        self.in_flight = Some(InFlight { groups: groups.clone(), is_all });
+        RequestPlan {
+            request: self.requests_sent,
+            is_reset: !self.has_begun,
+            is_all,
+            groups,
+            batch: self.batch,
+        }
     }
 
     /// Moves queued messages into a new batch. If the request has no reports (`is_alone`), the first message
     /// is included whatever its size.
     fn fill_batch(&mut self, is_alone: bool) {
-        let mut room = BATCH_BYTES_MAX;
-        while self.given.len() < BATCH_MAX
-            && let Some(next) = self.bound.front()
-            && (next.message.bytes() <= room || is_alone && self.given.is_empty())
+        let mut remaining = BATCH_BYTES_MAX;
+        while self.unacked.len() < BATCH_MAX
+            && let Some(next) = self.queued.front()
+            && (next.message.bytes() <= remaining || is_alone && self.unacked.is_empty())
         {
-            room = room.saturating_sub(next.message.bytes());
-            let at = self.given.len() as u32;
-            self.given.extend(self.bound.pop_front().map(|bound| Bound { at, ..bound }));
+            remaining = remaining.saturating_sub(next.message.bytes());
+            let index = self.unacked.len() as u32;
+            self.unacked.extend(self.queued.pop_front().map(|assignment| Assignment { index, ..assignment }));
         }
-        self.batch += u64::from(!self.given.is_empty());
+        self.batch += u64::from(!self.unacked.is_empty());
     }
 
     /// Returns the messages of the current batch, which the peer has not acknowledged yet.
-    pub(super) fn given(&self) -> &[Bound] {
-        &self.given
+    pub(super) fn unacked(&self) -> &[Assignment] {
+        &self.unacked
     }
 
     /// Handles a failed request: schedules its reports again and starts the retry backoff.
     pub(super) fn fail(&mut self, now: Now) {
-        if let Some(under_way) = self.under_way.take() {
-            self.news.extend(under_way.groups);
-            self.rests_until = Some(now.at + REST);
+        if let Some(in_flight) = self.in_flight.take() {
+            self.unreported.extend(in_flight.groups);
+            self.retry_at = Some(now.at + RETRY_BACKOFF);
         }
     }
 
     /// Handles the peer's response. `refused` lists the batch indexes of the messages that none of its
     /// members could accept.
-    pub(super) fn answer(&mut self, refused: &[u32]) -> Answered {
-        let Some(UnderWay { groups, is_all }) = self.under_way.take() else { return Answered::default() };
-        self.rests_until = None;
+    pub(super) fn handle_response(&mut self, refused: &[u32]) -> ResponseOutcome {
+        let Some(InFlight { groups, is_all }) = self.in_flight.take() else {
+            return ResponseOutcome::default();
+        };
+        self.retry_at = None;
         self.has_begun = true;
         self.has_all |= is_all;
-        let given = mem::take(&mut self.given);
-        let (mut back, taken): (Vec<Bound>, Vec<Bound>) =
-            given.into_iter().partition(|bound| refused.contains(&bound.at));
-        let full: BTreeSet<Filter> = back.iter().map(|bound| bound.group.clone()).collect();
+        let unacked = mem::take(&mut self.unacked);
+        let (mut returned, accepted): (Vec<Assignment>, Vec<Assignment>) =
+            unacked.into_iter().partition(|queued| refused.contains(&queued.index));
+        let full: BTreeSet<Filter> = returned.iter().map(|queued| queued.group.clone()).collect();
         if !full.is_empty() {
             // Also take back the later messages of those groups, so that they do not overtake the refused
             // ones.
-            let bound = mem::take(&mut self.bound).into_iter();
-            let (later, bound): (Vec<Bound>, Vec<Bound>) = bound.partition(|it| full.contains(&it.group));
-            self.bound = bound.into();
-            back.extend(later);
+            let queued = mem::take(&mut self.queued).into_iter();
+            let (later, queued): (Vec<Assignment>, Vec<Assignment>) =
+                queued.partition(|it| full.contains(&it.group));
+            self.queued = queued.into();
+            returned.extend(later);
         }
-        self.release(taken.iter().chain(&back));
-        Answered { known: groups, taken, back }
+        self.release(accepted.iter().chain(&returned));
+        ResponseOutcome { known: groups, accepted, returned }
     }
 
     /// Returns the messages that can be reassigned while the peer is unreachable. QoS 2 messages that it may
     /// have received stay until it responds or leaves the cluster.
-    pub(super) fn let_go(&mut self) -> Vec<Bound> {
-        let given = mem::take(&mut self.given);
-        let (kept, mut back): (Vec<Bound>, Vec<Bound>) =
-            given.into_iter().partition(|bound| bound.message.qos == Qos::ExactlyOnce);
-        self.given = kept;
-        back.extend(mem::take(&mut self.bound));
-        self.release(back.iter());
-        back
+    pub(super) fn reclaim(&mut self) -> Vec<Assignment> {
+        let unacked = mem::take(&mut self.unacked);
+        let (kept, mut returned): (Vec<Assignment>, Vec<Assignment>) =
+            unacked.into_iter().partition(|assignment| assignment.message.qos == Qos::ExactlyOnce);
+        self.unacked = kept;
+        returned.extend(mem::take(&mut self.queued));
+        self.release(returned.iter());
+        returned
     }
 
     /// Takes the receipts of the messages that stay assigned to an unreachable peer, so that their publishers
     /// stop waiting.
     pub(super) fn take_receipts(&mut self) -> Vec<Receipt> {
-        self.given.iter_mut().filter_map(|bound| bound.receipt.take()).collect()
+        self.unacked.iter_mut().filter_map(|assignment| assignment.receipt.take()).collect()
     }
 
     /// Removes and returns all assigned messages. Used when the peer has left the cluster or does not support
     /// share groups.
-    pub(super) fn clear(&mut self) -> Vec<Bound> {
-        (self.under_way, self.bytes) = (None, 0);
-        self.news.clear();
-        mem::take(&mut self.given).into_iter().chain(mem::take(&mut self.bound)).collect()
+    pub(super) fn clear(&mut self) -> Vec<Assignment> {
+        (self.in_flight, self.bytes) = (None, 0);
+        self.unreported.clear();
+        mem::take(&mut self.unacked).into_iter().chain(mem::take(&mut self.queued)).collect()
     }
 
-    fn release<'a>(&mut self, messages: impl Iterator<Item = &'a Bound>) {
-        self.bytes -= messages.map(|bound| bound.message.bytes()).sum::<usize>();
+    fn release<'a>(&mut self, messages: impl Iterator<Item = &'a Assignment>) {
+        self.bytes -= messages.map(|assignment| assignment.message.bytes()).sum::<usize>();
     }
 
     /// Records a request's epoch and sequence number. Returns whether it is newer than all previous requests
     /// from the peer.
-    pub(super) fn hears(&mut self, meeting: u64, question: u64) -> bool {
-        if meeting > self.heard.meeting {
-            self.heard = Heard { meeting, ..Heard::default() };
+    pub(super) fn record_request(&mut self, epoch: u64, request: u64) -> bool {
+        if epoch > self.received.epoch {
+            self.received = Received { epoch, ..Received::default() };
         }
-        let is_later = meeting == self.heard.meeting && question > self.heard.question;
+        let is_later = epoch == self.received.epoch && request > self.received.request;
         if is_later {
-            self.heard.question = question;
+            self.received.request = request;
         }
         is_later
     }
 
     /// Returns when the retry backoff ends, if one is running.
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        self.rests_until.filter(|_| self.takes() && self.under_way.is_none())
+        self.retry_at.filter(|_| self.can_receive() && self.in_flight.is_none())
     }
 }

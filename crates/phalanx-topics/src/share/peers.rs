@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use phalanx_base::{Boot, NodeId};
 
 use super::Shares;
-use super::peer::{Bound, Peer};
+use super::peer::{Assignment, Peer};
 use crate::filter::Filter;
 use crate::now::Now;
 
 /// The number of removed peers whose received sequence numbers are remembered.
-const FORMER_MAX: usize = 256;
+const REMOVED_PEERS_MAX: usize = 256;
 
 impl Shares {
     /// Updates the membership. `known` lists all control nodes including this one, and `live` those that are
@@ -18,32 +18,32 @@ impl Shares {
     pub(crate) fn handle_peers(&mut self, now: Now, known: &[Boot], live: &[NodeId]) {
         let gone = self.peers.values().filter(|peer| !known.contains(&peer.boot));
         for node in gone.map(|peer| peer.boot.node.clone()).collect::<Vec<_>>() {
-            self.forget(now, &node);
+            self.remove_peer(now, &node);
         }
         for boot in known {
             if boot.node != self.me.node && !self.peers.contains_key(&boot.node) {
-                self.meet(boot);
+                self.add_peer(boot);
             }
         }
-        let mut back = Vec::new();
+        let mut returned = Vec::new();
         for peer in self.peers.values_mut() {
             peer.is_live = live.contains(&peer.boot.node);
             if !peer.is_live {
                 let node = peer.boot.node.clone();
-                back.push((node, peer.let_go()));
-                self.taken.extend(peer.take_receipts());
+                returned.push((node, peer.reclaim()));
+                self.settled_publishes.extend(peer.take_receipts());
             }
         }
-        for (node, messages) in back {
-            self.take_back(now, &node, messages);
+        for (node, messages) in returned {
+            self.reassign(now, &node, messages);
         }
-        self.look_around();
-        self.serve_all(now);
+        self.handle_availability_change();
+        self.drain_queues(now);
     }
 
     /// Re-evaluates everything that waits for peers, after a peer has become available or unavailable.
-    pub(super) fn look_around(&mut self) {
-        self.look_for_early();
+    pub(super) fn handle_availability_change(&mut self) {
+        self.update_awaits_groups();
         for at in self.all_groups() {
             self.settle_subscribers(at);
         }
@@ -54,31 +54,31 @@ impl Shares {
     }
 
     /// Assigns the queued messages of all groups for as long as members are ready.
-    pub(super) fn serve_all(&mut self, now: Now) {
+    pub(super) fn drain_queues(&mut self, now: Now) {
         for at in self.all_groups() {
-            self.serve(now, at);
+            self.drain_queue(now, at);
         }
     }
 
-    fn meet(&mut self, boot: &Boot) {
-        self.meetings += 1;
-        let former = self.former.iter().position(|(former, _)| former == boot);
-        let heard = former.and_then(|at| self.former.remove(at)).map(|(_, heard)| heard);
-        let peer = Peer::new(boot.clone(), self.meetings, self.own_groups(), heard.unwrap_or_default());
+    fn add_peer(&mut self, boot: &Boot) {
+        self.last_epoch += 1;
+        let former = self.removed_peers.iter().position(|(former, _)| former == boot);
+        let received = former.and_then(|at| self.removed_peers.remove(at)).map(|(_, received)| received);
+        let peer = Peer::new(boot.clone(), self.last_epoch, self.own_groups(), received.unwrap_or_default());
         self.peers.insert(boot.node.clone(), peer);
     }
 
-    fn forget(&mut self, now: Now, node: &NodeId) {
+    fn remove_peer(&mut self, now: Now, node: &NodeId) {
         let Some(mut peer) = self.peers.remove(node) else { return };
-        self.take_back(now, node, peer.clear());
+        self.reassign(now, node, peer.clear());
         for at in self.all_groups() {
-            self.groups[at].forget(node);
-            self.close_unused(at);
+            self.groups[at].remove_node(node);
+            self.remove_if_unused(at);
         }
-        if self.former.len() == FORMER_MAX {
-            self.former.pop_front();
+        if self.removed_peers.len() == REMOVED_PEERS_MAX {
+            self.removed_peers.pop_front();
         }
-        self.former.push_back((peer.boot, peer.heard));
+        self.removed_peers.push_back((peer.boot, peer.received));
     }
 
     /// Returns the names of the groups that have local members.
@@ -87,10 +87,10 @@ impl Shares {
     }
 
     /// Returns messages that were assigned to `node` to their groups' queues, and settles their receipts.
-    pub(super) fn take_back(&mut self, now: Now, node: &NodeId, messages: Vec<Bound>) {
+    pub(super) fn reassign(&mut self, now: Now, node: &NodeId, messages: Vec<Assignment>) {
         let mut groups = BTreeMap::<Filter, Vec<_>>::new();
-        for Bound { group, message, receipt, .. } in messages {
-            self.taken.extend(receipt);
+        for Assignment { group, message, receipt, .. } in messages {
+            self.settled_publishes.extend(receipt);
             groups.entry(group).or_default().push(message);
         }
         for (name, messages) in groups {
@@ -98,25 +98,25 @@ impl Shares {
             let group = &mut self.groups[at];
             group.release(node, messages.len());
             self.lost += group.queue.put_back(messages);
-            self.serve(now, at);
+            self.drain_queue(now, at);
         }
     }
 
     /// Updates `awaits_groups`, and clears the replay buffer once all available peers have reported their
     /// groups.
-    pub(super) fn look_for_early(&mut self) {
-        self.is_early = self.peers.values().any(|peer| peer.takes() && !peer.has_told);
-        if !self.is_early {
-            self.early.clear();
+    pub(super) fn update_awaits_groups(&mut self) {
+        self.awaits_groups = self.peers.values().any(|peer| peer.can_receive() && !peer.has_reported_all);
+        if !self.awaits_groups {
+            self.replay.clear();
         }
     }
 
     /// Settles a group's subscribe receipts if all available peers know the group.
     pub(super) fn settle_subscribers(&mut self, at: usize) {
         let group = &mut self.groups[at];
-        let mut takers = self.peers.values().filter(|peer| peer.takes());
-        if !group.subscribers.is_empty() && takers.all(|peer| group.known_at.contains(&peer.boot.node)) {
-            self.known.extend(group.subscribers.drain(..));
+        let mut available = self.peers.values().filter(|peer| peer.can_receive());
+        if !group.subscribers.is_empty() && available.all(|peer| group.known_at.contains(&peer.boot.node)) {
+            self.settled_subscribes.extend(group.subscribers.drain(..));
         }
     }
 }

@@ -13,7 +13,7 @@ pub(super) const MESSAGES_MAX: usize = 1_000;
 pub(super) const BYTES_MAX: usize = 4 << 20;
 
 /// The largest allocation, in messages, that an empty queue keeps.
-const ROOM_KEPT_MAX: usize = 64;
+const IDLE_CAPACITY_MAX: usize = 64;
 
 /// The messages queued for a share group, oldest first. The oldest are dropped when a limit is exceeded.
 #[derive(Debug, Default)]
@@ -24,11 +24,11 @@ pub(super) struct Queue {
 
 impl Queue {
     /// Appends a message. Returns the number of QoS 1 and 2 messages that were dropped to make space.
-    pub(super) fn push(&mut self, message: Arc<Message>, is_present: bool) -> u64 {
+    pub(super) fn push(&mut self, message: Arc<Message>, has_connected: bool) -> u64 {
         let mut lost = 0;
         // Drop only one message per push, so that a long queue is not truncated as soon as the members
         // disconnect.
-        if !is_present && self.waiting.len() >= MESSAGES_MAX {
+        if !has_connected && self.waiting.len() >= MESSAGES_MAX {
             lost += self.drop_oldest();
         }
         self.bytes += message.bytes();
@@ -61,7 +61,7 @@ impl Queue {
     fn take_first(&mut self) -> Option<Arc<Message>> {
         let message = self.waiting.pop_front()?;
         self.bytes -= message.bytes();
-        if self.waiting.is_empty() && self.waiting.capacity() > ROOM_KEPT_MAX {
+        if self.waiting.is_empty() && self.waiting.capacity() > IDLE_CAPACITY_MAX {
             self.waiting = VecDeque::new();
         }
         Some(message)
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_go_beyond_each_cap() {
+    fn oldest_messages_are_dropped_at_each_limit() {
         let mut queue = Queue::default();
         let lost: u64 = (0..1_005).map(|_| queue.push(message(Vec::new()), false)).sum();
         assert_eq!((lost, queue.len()), (5, MESSAGES_MAX));
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_back_goes_first_and_in_its_order() {
+    fn requeued_messages_go_first_and_keep_their_order() {
         let mut queue = Queue::default();
         queue.push(message(vec![3]), true);
         queue.put_back(vec![message(vec![1]), message(vec![2])]);

@@ -4,61 +4,61 @@
 use phalanx_base::{Boot, Generation};
 use serde::{Deserialize, Serialize};
 
-use super::group::Standing;
-use crate::wire::Sent;
+use super::group::GroupStatus;
+use crate::wire::WireMessage;
 
 /// A share group request: status reports for the sender's groups, and messages for the receiver's members.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Telling<'a> {
+pub(super) struct ShareRequest<'a> {
     /// The boot of the sending node.
     pub(super) from: Boot,
     /// The generation of the receiving node that the request is meant for.
     pub(super) to: Generation,
     /// The epoch that the sender assigned when it added the receiver as a peer. Sequence numbers restart with
     /// each epoch.
-    pub(super) meeting: u64,
+    pub(super) epoch: u64,
     /// The request's sequence number within the epoch. The receiver ignores a request that arrives after a
     /// newer one.
-    pub(super) question: u64,
+    pub(super) request: u64,
     /// Whether the sender has received any of the receiver's group list in this epoch.
     pub(super) knows: bool,
     /// Whether this request starts a new group list that replaces all earlier reports.
-    pub(super) begins: bool,
+    pub(super) is_reset: bool,
     /// Whether this request completes the sender's group list.
     pub(super) is_all: bool,
     /// The version of the reports in `groups`. Requests and responses share one counter.
     pub(super) version: u64,
     #[serde(borrow)]
-    pub(super) groups: Vec<Told<'a>>,
+    pub(super) groups: Vec<GroupReport<'a>>,
     /// The sequence number of the batch in `entries`. A batch is resent with the same number until it is
     /// acknowledged.
     pub(super) batch: u64,
     #[serde(borrow)]
-    pub(super) given: Vec<Given<'a>>,
+    pub(super) entries: Vec<BatchEntry<'a>>,
 }
 
 /// A report of one group's status on the sending node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Told<'a> {
+pub(super) struct GroupReport<'a> {
     group: &'a str,
-    present: Option<u32>,
+    connected: Option<u32>,
     ready: u32,
-    room: u32,
+    capacity: u32,
 }
 
 /// A message in a batch, for a member of the named group.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Given<'a> {
+pub(super) struct BatchEntry<'a> {
     /// The message's index in the batch.
-    pub(super) at: u32,
+    pub(super) index: u32,
     pub(super) group: &'a str,
     #[serde(borrow)]
-    pub(super) message: Sent<'a>,
+    pub(super) message: WireMessage<'a>,
 }
 
 /// The response to a [`ShareRequest`].
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Heard<'a> {
+pub(super) struct ShareResponse<'a> {
     /// The generation of the responding node. It ignores requests meant for another generation.
     pub(super) boot: Generation,
     /// Whether the responder recognized the sender and accepted the request. If not, it processed nothing.
@@ -71,21 +71,21 @@ pub(super) struct Heard<'a> {
     pub(super) version: u64,
     /// The current status of the groups that the batch addressed.
     #[serde(borrow)]
-    pub(super) groups: Vec<Told<'a>>,
+    pub(super) groups: Vec<GroupReport<'a>>,
 }
 
-impl<'a> Told<'a> {
-    pub(super) fn new(group: &'a str, standing: Standing) -> Self {
-        let Standing { present, ready, room } = standing;
-        Self { group, present, ready, room }
+impl<'a> GroupReport<'a> {
+    pub(super) fn new(group: &'a str, status: GroupStatus) -> Self {
+        let GroupStatus { connected, ready, capacity } = status;
+        Self { group, connected, ready, capacity }
     }
 
     pub(super) fn group(&self) -> &'a str {
         self.group
     }
 
-    pub(super) fn standing(&self) -> Standing {
-        Standing { present: self.present, ready: self.ready, room: self.room }
+    pub(super) fn status(&self) -> GroupStatus {
+        GroupStatus { connected: self.connected, ready: self.ready, capacity: self.capacity }
     }
 }
 
@@ -100,24 +100,29 @@ mod tests {
 
     /// Nodes of all later versions must be able to decode these bytes.
     #[test]
-    fn the_bytes_of_the_first_form_stay() {
+    fn encoding_matches_the_released_format() {
         let now = crate::samples::now();
         let message = Message::new(TopicName::new("a").unwrap(), "hi");
-        let told = Told::new("$share/g/a", Standing { present: Some(3), ready: 2, room: 40 });
-        let telling = Telling {
+        let report =
+            GroupReport::new("$share/g/a", GroupStatus { connected: Some(3), ready: 2, capacity: 40 });
+        let request = ShareRequest {
             from: Boot { node: NodeId::new("c").unwrap(), generation: Generation::from_u64(7) },
             to: Generation::from_u64(8),
-            meeting: 2,
-            question: 5,
+            epoch: 2,
+            request: 5,
             knows: false,
-            begins: true,
+            is_reset: true,
             is_all: false,
             version: 9,
-            groups: vec![told],
+            groups: vec![report],
             batch: 4,
-            given: vec![Given { at: 6, group: "$share/g/a", message: Sent::new(now, &message) }],
+            entries: vec![BatchEntry {
+                index: 6,
+                group: "$share/g/a",
+                message: WireMessage::new(now, &message),
+            }],
         };
-        let bytes = encode(&telling);
+        let bytes = encode(&request);
         let name = b"$share/g/a";
         let expected = [
             &[1, 1, b'c', 7, 8, 2, 5, 0, 1, 0, 9, 1, 10][..],
@@ -127,18 +132,18 @@ mod tests {
             &[1, b'a', 2, b'h', b'i', 0, 0, 0, 0],
         ];
         assert_eq!(bytes, expected.concat());
-        let read: Telling<'_> = decode(&bytes).unwrap();
-        assert_eq!((read.groups, read.given[0].at), (vec![told], 6));
-        let heard = Heard {
+        let read: ShareRequest<'_> = decode(&bytes).unwrap();
+        assert_eq!((read.groups, read.entries[0].index), (vec![report], 6));
+        let response = ShareResponse {
             boot: Generation::from_u64(8),
             is_known: true,
             knows: true,
             refused: vec![6],
             version: 3,
-            groups: vec![told],
+            groups: vec![report],
         };
-        let bytes = encode(&heard);
+        let bytes = encode(&response);
         assert_eq!(bytes, [&[1, 8, 1, 1, 1, 6, 3, 1, 10][..], name, &[1, 3, 2, 40]].concat());
-        assert_eq!(decode::<Heard<'_>>(&bytes), Some(heard));
+        assert_eq!(decode::<ShareResponse<'_>>(&bytes), Some(response));
     }
 }

@@ -24,12 +24,12 @@ pub(crate) struct Changes {
 
 /// A checksum of a set of routes, which two nodes compare to verify that they are in sync.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Sum {
+pub(crate) struct RouteChecksum {
     pub(crate) count: u64,
     pub(crate) xor: u64,
 }
 
-impl Sum {
+impl RouteChecksum {
     pub(crate) fn add(&mut self, fingerprint: Fingerprint) {
         self.count += 1;
         self.xor ^= fingerprint.0;
@@ -66,12 +66,12 @@ pub(super) struct Announced {
     shapes: BTreeMap<Shape, u32>,
     /// The routes added (`true`) or removed (`false`) since the changes were last taken.
     changed: BTreeMap<Fingerprint, bool>,
-    sum: Sum,
+    checksum: RouteChecksum,
 }
 
 impl Announced {
     /// Returns whether a route of this shape can be announced without widening.
-    pub(super) fn has_room(&self, shape: Shape) -> bool {
+    pub(super) fn allows_shape(&self, shape: Shape) -> bool {
         shape.is_wide() || self.shapes.contains_key(&shape) || self.exact_shapes() < EXACT_SHAPES_MAX
     }
 
@@ -84,7 +84,7 @@ impl Announced {
         let filters = self.routes.entry(route.fingerprint).or_default();
         *filters += 1;
         if *filters == 1 {
-            self.sum.add(route.fingerprint);
+            self.checksum.add(route.fingerprint);
             self.change(route.fingerprint, true);
         }
     }
@@ -100,22 +100,22 @@ impl Announced {
         *filters -= 1;
         if *filters == 0 {
             self.routes.remove(&route.fingerprint);
-            self.sum.remove(route.fingerprint);
+            self.checksum.remove(route.fingerprint);
             self.change(route.fingerprint, false);
         }
     }
 
     /// Records a route change. Additions and removals of a route alternate, so two changes cancel out.
-    fn change(&mut self, fingerprint: Fingerprint, is_there: bool) {
+    fn change(&mut self, fingerprint: Fingerprint, is_added: bool) {
         if self.changed.remove(&fingerprint).is_none() {
-            self.changed.insert(fingerprint, is_there);
+            self.changed.insert(fingerprint, is_added);
         }
     }
 
     pub(super) fn take_changes(&mut self) -> Changes {
         let mut changes = Changes::default();
-        for (fingerprint, is_there) in std::mem::take(&mut self.changed) {
-            if is_there { changes.added.push(fingerprint) } else { changes.removed.push(fingerprint) }
+        for (fingerprint, is_added) in std::mem::take(&mut self.changed) {
+            if is_added { changes.added.push(fingerprint) } else { changes.removed.push(fingerprint) }
         }
         changes
     }
@@ -128,7 +128,7 @@ impl Announced {
         self.shapes.keys().copied().collect()
     }
 
-    pub(super) fn sum(&self) -> Sum {
-        self.sum
+    pub(super) fn checksum(&self) -> RouteChecksum {
+        self.checksum
     }
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use slab::Slab;
 
 use announced::{Announced, EXACT_SHAPES_MAX, Route};
-pub(crate) use announced::{Changes, Sum};
+pub(crate) use announced::{Changes, RouteChecksum};
 
 use crate::filter::Filter;
 use crate::fingerprint::{Fingerprint, FingerprintMap, Hasher, Levels, Probe, Shape};
@@ -28,7 +28,7 @@ pub(crate) struct Subscriptions {
     /// The shapes in use, sorted, each with the number of groups that have it.
     shapes: Vec<(Probe, usize)>,
     /// Maps a subscriber and a group to the subscriber's position in the group's `members`.
-    places: BTreeMap<(SubscriberId, usize), usize>,
+    positions: BTreeMap<(SubscriberId, usize), usize>,
     announced: Announced,
     /// The number of groups that are announced with a widened route.
     widened: usize,
@@ -39,9 +39,9 @@ pub(crate) struct Subscriptions {
 struct Group {
     filter: Filter,
     /// The route that matches exactly this filter.
-    own: Route,
+    exact: Route,
     /// The route announced to other nodes: either `exact` or a widened one.
-    told: Route,
+    announced: Route,
     /// The next group whose fingerprint collides with this one.
     next: Option<usize>,
     /// The subscribers, unordered so that removal takes constant time.
@@ -50,8 +50,8 @@ struct Group {
 
 #[derive(Debug)]
 struct Member {
-    who: SubscriberId,
-    how: Subscription,
+    subscriber: SubscriberId,
+    options: Subscription,
 }
 
 impl Subscriptions {
@@ -61,49 +61,54 @@ impl Subscriptions {
             groups: Slab::new(),
             by_fingerprint: FingerprintMap::default(),
             shapes: Vec::new(),
-            places: BTreeMap::new(),
+            positions: BTreeMap::new(),
             announced: Announced::default(),
             widened: 0,
         }
     }
 
     /// Adds a subscription, or updates its options. Returns whether it is new.
-    pub(crate) fn insert(&mut self, who: SubscriberId, filter: &Filter, how: Subscription) -> bool {
-        let own = Route::new(&self.hasher, filter);
-        let at = self.find(own.fingerprint, filter).unwrap_or_else(|| self.open(filter, own));
+    pub(crate) fn insert(
+        &mut self,
+        subscriber: SubscriberId,
+        filter: &Filter,
+        options: Subscription,
+    ) -> bool {
+        let exact = Route::new(&self.hasher, filter);
+        let at = self.find(exact.fingerprint, filter).unwrap_or_else(|| self.create_group(filter, exact));
         let group = &mut self.groups[at];
-        if let Some(place) = self.places.get(&(who, at)) {
-            group.members[*place].how = how;
+        if let Some(position) = self.positions.get(&(subscriber, at)) {
+            group.members[*position].options = options;
             return false;
         }
-        self.places.insert((who, at), group.members.len());
+        self.positions.insert((subscriber, at), group.members.len());
         if group.members.is_empty() {
             // Most filters have one subscriber.
             group.members.reserve_exact(1);
         }
-        group.members.push(Member { who, how });
+        group.members.push(Member { subscriber, options });
         true
     }
 
     /// Removes a subscription. Returns whether it existed.
-    pub(crate) fn remove(&mut self, who: SubscriberId, filter: &Filter) -> bool {
+    pub(crate) fn remove(&mut self, subscriber: SubscriberId, filter: &Filter) -> bool {
         let at = self.find(self.hasher.filter(filter), filter);
-        at.is_some_and(|at| self.leave(who, at))
+        at.is_some_and(|at| self.leave(subscriber, at))
     }
 
     /// Removes all subscriptions of a subscriber.
-    pub(crate) fn remove_all(&mut self, who: SubscriberId) {
-        let groups: Vec<usize> = self.groups_of(who).collect();
+    pub(crate) fn remove_all(&mut self, subscriber: SubscriberId) {
+        let groups: Vec<usize> = self.groups_of(subscriber).collect();
         for at in groups {
-            self.leave(who, at);
+            self.leave(subscriber, at);
         }
     }
 
     /// Returns the options of a subscriber's subscription to `filter`, if it has one.
-    pub(crate) fn get(&self, who: SubscriberId, filter: &Filter) -> Option<&Subscription> {
+    pub(crate) fn get(&self, subscriber: SubscriberId, filter: &Filter) -> Option<&Subscription> {
         let at = self.find(self.hasher.filter(filter), filter)?;
-        let place = self.places.get(&(who, at))?;
-        Some(&self.groups[at].members[*place].how)
+        let position = self.positions.get(&(subscriber, at))?;
+        Some(&self.groups[at].members[*position].options)
     }
 
     /// Returns whether `filter` has `+` wildcards in a pattern that no existing filter uses, which would add
@@ -114,11 +119,14 @@ impl Subscriptions {
     }
 
     /// Returns a subscriber's filters and their options.
-    pub(crate) fn of(&self, who: SubscriberId) -> impl Iterator<Item = (&Filter, &Subscription)> {
-        let places = self.places.range((who, 0)..=(who, usize::MAX));
-        places.map(|(&(_, at), &place)| {
+    pub(crate) fn subscriptions_of(
+        &self,
+        subscriber: SubscriberId,
+    ) -> impl Iterator<Item = (&Filter, &Subscription)> {
+        let positions = self.positions.range((subscriber, 0)..=(subscriber, usize::MAX));
+        positions.map(|(&(_, at), &position)| {
             let group = &self.groups[at];
-            (&group.filter, &group.members[place].how)
+            (&group.filter, &group.members[position].options)
         })
     }
 
@@ -188,8 +196,8 @@ impl Subscriptions {
     }
 
     /// Returns the checksum of the announced routes.
-    pub(crate) fn sum(&self) -> Sum {
-        self.announced.sum()
+    pub(crate) fn checksum(&self) -> RouteChecksum {
+        self.announced.checksum()
     }
 
     /// Returns the groups whose filters match `topic`.
@@ -199,7 +207,7 @@ impl Subscriptions {
             self.chain(*first).find(|at| {
                 let group = &self.groups[*at];
                 // A colliding group of another shape is found by that shape's probe.
-                group.own.shape == probe.shape && group.filter.matches(topic)
+                group.exact.shape == probe.shape && group.filter.matches(topic)
             })
         })
     }
@@ -225,17 +233,17 @@ impl Subscriptions {
         out: &mut Vec<Delivery>,
     ) {
         let members = &self.groups[largest].members;
-        let place_of = |who| self.places.get(&(who, largest)).copied();
+        let position_of = |subscriber| self.positions.get(&(subscriber, largest)).copied();
         // No Local may have excluded the publisher, which shifts the later positions.
-        let left_out = from.and_then(place_of).filter(|place| !members[*place].wants(from));
+        let left_out = from.and_then(position_of).filter(|position| !members[*position].wants(from));
         let end = out.len();
         others.sort_by_key(|delivery| delivery.to);
         for delivery in others {
-            let place = place_of(delivery.to).filter(|place| Some(*place) != left_out);
-            let same = match place {
-                Some(place) => {
-                    let before = left_out.is_some_and(|left_out| left_out < place);
-                    out.get_mut(start + place - usize::from(before))
+            let position = position_of(delivery.to).filter(|position| Some(*position) != left_out);
+            let same = match position {
+                Some(position) => {
+                    let before = left_out.is_some_and(|left_out| left_out < position);
+                    out.get_mut(start + position - usize::from(before))
                 }
                 None => out[end..].last_mut().filter(|last| last.to == delivery.to),
             };
@@ -250,8 +258,8 @@ impl Subscriptions {
         }
     }
 
-    fn groups_of(&self, who: SubscriberId) -> impl Iterator<Item = usize> {
-        self.places.range((who, 0)..=(who, usize::MAX)).map(|((_, at), _)| *at)
+    fn groups_of(&self, subscriber: SubscriberId) -> impl Iterator<Item = usize> {
+        self.positions.range((subscriber, 0)..=(subscriber, usize::MAX)).map(|((_, at), _)| *at)
     }
 
     fn chain(&self, first: usize) -> impl Iterator<Item = usize> {
@@ -264,30 +272,31 @@ impl Subscriptions {
     }
 
     /// Creates the group for a filter's first subscriber, and announces its route.
-    fn open(&mut self, filter: &Filter, own: Route) -> usize {
-        let is_exact = self.announced.has_room(own.shape);
-        let told = if is_exact { own } else { Route::wide(&self.hasher, filter) };
-        self.announced.add(told);
-        self.widened += usize::from(told != own);
-        match self.shapes.binary_search_by_key(&own.shape, |(probe, _)| probe.shape) {
+    fn create_group(&mut self, filter: &Filter, exact: Route) -> usize {
+        let is_exact = self.announced.allows_shape(exact.shape);
+        let announced = if is_exact { exact } else { Route::wide(&self.hasher, filter) };
+        self.announced.add(announced);
+        self.widened += usize::from(announced != exact);
+        match self.shapes.binary_search_by_key(&exact.shape, |(probe, _)| probe.shape) {
             Ok(index) => self.shapes[index].1 += 1,
-            Err(index) => self.shapes.insert(index, (self.hasher.probe(own.shape), 1)),
+            Err(index) => self.shapes.insert(index, (self.hasher.probe(exact.shape), 1)),
         }
-        let next = self.by_fingerprint.get(&own.fingerprint).copied();
-        let at = self.groups.insert(Group { filter: filter.clone(), own, told, next, members: Vec::new() });
-        self.by_fingerprint.insert(own.fingerprint, at);
+        let next = self.by_fingerprint.get(&exact.fingerprint).copied();
+        let at =
+            self.groups.insert(Group { filter: filter.clone(), exact, announced, next, members: Vec::new() });
+        self.by_fingerprint.insert(exact.fingerprint, at);
         at
     }
 
-    fn leave(&mut self, who: SubscriberId, at: usize) -> bool {
-        let Some(place) = self.places.remove(&(who, at)) else { return false };
+    fn leave(&mut self, subscriber: SubscriberId, at: usize) -> bool {
+        let Some(position) = self.positions.remove(&(subscriber, at)) else { return false };
         let members = &mut self.groups[at].members;
-        members.swap_remove(place);
-        if let Some(moved) = members.get(place) {
-            self.places.insert((moved.who, at), place);
+        members.swap_remove(position);
+        if let Some(moved) = members.get(position) {
+            self.positions.insert((moved.subscriber, at), position);
         }
         if members.is_empty() {
-            self.close(at);
+            self.remove_group(at);
         } else if members.len() < members.capacity() / 4 {
             members.shrink_to(members.len() * 2);
         }
@@ -295,13 +304,13 @@ impl Subscriptions {
     }
 
     /// Removes a group that has no subscribers left, and withdraws its route.
-    fn close(&mut self, at: usize) {
-        let Group { own, told, next, .. } = self.groups.remove(at);
-        let first = self.by_fingerprint.get(&own.fingerprint).copied();
+    fn remove_group(&mut self, at: usize) {
+        let Group { exact, announced, next, .. } = self.groups.remove(at);
+        let first = self.by_fingerprint.get(&exact.fingerprint).copied();
         if first == Some(at) {
             match next {
-                Some(next) => self.by_fingerprint.insert(own.fingerprint, next),
-                None => self.by_fingerprint.remove(&own.fingerprint),
+                Some(next) => self.by_fingerprint.insert(exact.fingerprint, next),
+                None => self.by_fingerprint.remove(&exact.fingerprint),
             };
         } else {
             let before =
@@ -310,14 +319,14 @@ impl Subscriptions {
                 self.groups[before].next = next;
             }
         }
-        if let Ok(index) = self.shapes.binary_search_by_key(&own.shape, |(probe, _)| probe.shape) {
+        if let Ok(index) = self.shapes.binary_search_by_key(&exact.shape, |(probe, _)| probe.shape) {
             self.shapes[index].1 -= 1;
             if self.shapes[index].1 == 0 {
                 self.shapes.remove(index);
             }
         }
-        self.announced.remove(told);
-        self.widened -= usize::from(told != own);
+        self.announced.remove(announced);
+        self.widened -= usize::from(announced != exact);
         if self.widened > 0 && self.announced.exact_shapes() <= EXACT_SHAPES_MAX / 2 {
             self.narrow();
         }
@@ -327,10 +336,10 @@ impl Subscriptions {
     /// runs rarely: each run either narrows every route or fills half of the allowed shapes.
     fn narrow(&mut self) {
         for (_, group) in &mut self.groups {
-            if group.told != group.own && self.announced.has_room(group.own.shape) {
-                self.announced.add(group.own);
-                self.announced.remove(group.told);
-                group.told = group.own;
+            if group.announced != group.exact && self.announced.allows_shape(group.exact.shape) {
+                self.announced.add(group.exact);
+                self.announced.remove(group.announced);
+                group.announced = group.exact;
                 self.widened -= 1;
             }
         }
@@ -339,17 +348,17 @@ impl Subscriptions {
 
 impl Member {
     fn wants(&self, from: Option<SubscriberId>) -> bool {
-        !self.how.no_local || from != Some(self.who)
+        !self.options.no_local || from != Some(self.subscriber)
     }
 
     #[inline]
     fn delivery(&self, message: &Arc<Message>) -> Delivery {
         Delivery {
-            to: self.who,
+            to: self.subscriber,
             message: message.clone(),
-            qos: self.how.qos.min(message.qos),
-            ids: self.how.id.into_iter().collect(),
-            retain: self.how.retain_as_published && message.retain,
+            qos: self.options.qos.min(message.qos),
+            ids: self.options.id.into_iter().collect(),
+            retain: self.options.retain_as_published && message.retain,
         }
     }
 }

@@ -25,23 +25,23 @@ type Model = BTreeMap<(SubscriberId, Filter), Subscription>;
 
 /// A delivery as compared in tests: the subscriber, the QoS, the Subscription Identifiers and the retain
 /// flag.
-type Got = (SubscriberId, Qos, Vec<u32>, bool);
+type DeliverySummary = (SubscriberId, Qos, Vec<u32>, bool);
 
-fn wanted(model: &Model, from: SubscriberId, message: &Message) -> Vec<Got> {
-    let mut all: BTreeMap<SubscriberId, Got> = BTreeMap::new();
-    for ((who, filter), how) in model {
-        if !filter.matches(&message.topic) || how.no_local && *who == from {
+fn expected_deliveries(model: &Model, from: SubscriberId, message: &Message) -> Vec<DeliverySummary> {
+    let mut all: BTreeMap<SubscriberId, DeliverySummary> = BTreeMap::new();
+    for ((subscriber, filter), options) in model {
+        if !filter.matches(&message.topic) || options.no_local && *subscriber == from {
             continue;
         }
-        let got = all.entry(*who).or_insert((*who, Qos::AtMostOnce, Vec::new(), false));
-        got.1 = got.1.max(how.qos.min(message.qos));
-        got.2.extend(how.id);
-        got.3 |= how.retain_as_published && message.retain;
+        let got = all.entry(*subscriber).or_insert((*subscriber, Qos::AtMostOnce, Vec::new(), false));
+        got.1 = got.1.max(options.qos.min(message.qos));
+        got.2.extend(options.id);
+        got.3 |= options.retain_as_published && message.retain;
     }
     all.into_values().map(sorted).collect()
 }
 
-fn sorted(mut got: Got) -> Got {
+fn sorted(mut got: DeliverySummary) -> DeliverySummary {
     got.2.sort_unstable();
     got
 }
@@ -54,15 +54,15 @@ enum Step {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let how = (0..3_usize, prop::option::of(1..9_u32), any::<bool>(), any::<bool>());
-    let how = how.prop_map(|(qos, id, no_local, retain_as_published)| Subscription {
+    let options = (0..3_usize, prop::option::of(1..9_u32), any::<bool>(), any::<bool>());
+    let options = options.prop_map(|(qos, id, no_local, retain_as_published)| Subscription {
         qos: QOS[qos],
         id,
         no_local,
         retain_as_published,
     });
     prop_oneof![
-        8 => (0..6_u64, samples::filter(), how).prop_map(|(who, filter, how)| Step::Insert(who, filter, how)),
+        8 => (0..6_u64, samples::filter(), options).prop_map(|(who, filter, options)| Step::Insert(who, filter, options)),
         2 => (0..6_u64, samples::filter()).prop_map(|(who, filter)| Step::Remove(who, filter)),
         1 => (0..6_u64).prop_map(Step::RemoveAll),
     ]
@@ -71,7 +71,7 @@ fn step() -> impl Strategy<Value = Step> {
 proptest! {
     /// Runs with both a deliberately colliding hasher and a real one.
     #[test]
-    fn each_subscriber_gets_one_delivery_of_all_its_filters(
+    fn subscriber_gets_one_delivery_for_all_its_matching_filters(
         steps in prop::collection::vec(step(), 1..60),
         topics in prop::collection::vec(samples::topic(), 1..12),
         is_weak in any::<bool>(),
@@ -96,7 +96,7 @@ proptest! {
             }
         }
         for who in (0..6).map(SubscriberId) {
-            let known: BTreeMap<&Filter, &Subscription> = subscriptions.of(who).collect();
+            let known: BTreeMap<&Filter, &Subscription> = subscriptions.subscriptions_of(who).collect();
             let expected = model.iter().filter(|((other, _), _)| *other == who);
             prop_assert_eq!(known, expected.map(|((_, filter), how)| (filter, how)).collect());
             for (_, filter) in model.keys() {
@@ -112,15 +112,15 @@ proptest! {
             subscriptions.deliver(Some(from), &message, &mut out);
             prop_assert_eq!(&out[0].ids, &[99], "existing deliveries are unchanged");
             let got = out.drain(1..).map(|it| sorted((it.to, it.qos, it.ids, it.retain)));
-            let mut got: Vec<Got> = got.collect();
+            let mut got: Vec<DeliverySummary> = got.collect();
             got.sort();
-            prop_assert_eq!(got, wanted(&model, from, &message));
+            prop_assert_eq!(got, expected_deliveries(&model, from, &message));
         }
     }
 }
 
 #[test]
-fn a_herd_comes_and_goes_one_after_the_other() {
+fn many_subscribers_can_be_added_and_removed() {
     let mut subscriptions = subscriptions();
     let (all, one) = (filter("news/#"), filter("news/today"));
     for who in (0..100_000).map(SubscriberId) {
@@ -140,7 +140,7 @@ fn a_herd_comes_and_goes_one_after_the_other() {
 }
 
 #[test]
-fn filters_that_collide_go_in_any_order() {
+fn colliding_filters_can_be_removed_in_any_order() {
     let filters = ["a/b/c", "b/c/a", "c/a/b"];
     for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
         let mut subscriptions = Subscriptions::new(Hasher::weak());
@@ -162,7 +162,7 @@ fn filters_that_collide_go_in_any_order() {
 }
 
 #[test]
-fn a_route_that_is_taken_back_is_not_told() {
+fn route_changes_that_cancel_out_are_not_announced() {
     let mut subscriptions = subscriptions();
     let (a, b) = (filter("a"), filter("b"));
     let route = |subscriptions: &Subscriptions, filter| subscriptions.hasher.filter(filter);
@@ -179,20 +179,20 @@ fn a_route_that_is_taken_back_is_not_told() {
     assert_eq!(subscriptions.take_changes(), Changes::default());
     subscriptions.remove_all(SubscriberId(3));
     assert_eq!(subscriptions.take_changes(), Changes { added: Vec::new(), removed: added });
-    assert_eq!((subscriptions.sum(), subscriptions.routes().count()), (Sum::default(), 0));
+    assert_eq!((subscriptions.checksum(), subscriptions.routes().count()), (RouteChecksum::default(), 0));
 }
 
 /// Returns `count` filters with distinct shapes, all under `a`.
-fn of_many_shapes(count: u32) -> Vec<Filter> {
+fn distinct_shapes(count: u32) -> Vec<Filter> {
     let level = |bit: bool| if bit { "+" } else { "x" };
     let text = |n: u32| {
-        format!("a/{}/y", (0..8).map(|place| level(n >> place & 1 == 1)).collect::<Vec<_>>().join("/"))
+        format!("a/{}/y", (0..8).map(|position| level(n >> position & 1 == 1)).collect::<Vec<_>>().join("/"))
     };
     (0..count).map(|n| filter(&text(n))).collect()
 }
 
 #[test]
-fn a_shape_is_new_until_a_filter_has_it() {
+fn shape_is_new_until_a_filter_uses_it() {
     let mut subscriptions = subscriptions();
     let who = SubscriberId(1);
     let new = |subscriptions: &Subscriptions| {
@@ -206,16 +206,16 @@ fn a_shape_is_new_until_a_filter_has_it() {
 }
 
 #[test]
-fn filters_of_too_many_shapes_are_told_by_their_beginning_until_there_is_room() {
+fn filters_over_the_shape_limit_are_widened_until_shapes_are_freed() {
     let mut subscriptions = subscriptions();
-    let filters = of_many_shapes(100);
+    let filters = distinct_shapes(100);
     for (who, filter) in (0..).map(SubscriberId).zip(&filters) {
         subscriptions.insert(who, filter, Subscription::default());
     }
     let wide = subscriptions.hasher.filter(&filter("a/#"));
     assert!(subscriptions.routes().any(|route| route == wide));
     assert!(subscriptions.shapes().len() <= EXACT_SHAPES_MAX + LEVELS);
-    assert!(subscriptions.sum().count < 100, "several filters have one route");
+    assert!(subscriptions.checksum().count < 100, "several filters have one route");
     // Local delivery still uses the exact filters.
     let mut out = Vec::new();
     subscriptions.deliver(None, &message("a/x/x/x/x/x/x/x/x/y"), &mut out);
@@ -233,7 +233,7 @@ fn filters_of_too_many_shapes_are_told_by_their_beginning_until_there_is_room() 
 const LEVELS: usize = crate::topic::LEVELS_MAX + 1;
 
 #[test]
-fn the_filters_with_the_most_subscribers_are_told() {
+fn largest_returns_the_filters_with_the_most_subscribers() {
     let mut subscriptions = subscriptions();
     for (who, text) in [(1, "c"), (1, "a"), (2, "a"), (3, "a"), (1, "b"), (2, "b")] {
         subscriptions.insert(SubscriberId(who), &filter(text), Subscription::default());

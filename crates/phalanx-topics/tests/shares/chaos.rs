@@ -14,9 +14,9 @@ enum Step {
     Window(usize, u64, Option<usize>),
     Acknowledge(usize, u64),
     Publish(usize, bool),
-    Carry(Vec<(bool, bool)>),
-    Pass(u64),
-    Cut(usize, bool),
+    Deliver(Vec<(bool, bool)>),
+    Advance(u64),
+    Partition(usize, bool),
     Restart(usize),
 }
 
@@ -27,9 +27,9 @@ fn steps(has_faults: bool) -> impl Strategy<Value = Vec<Step>> {
         4 => (member(), prop::option::weighted(0.7, 0..5usize)).prop_map(|((at, who), window)| Step::Window(at, who, window)),
         6 => member().prop_map(|(at, who)| Step::Acknowledge(at, who)),
         8 => (0..3usize, any::<bool>()).prop_map(|(at, is_once)| Step::Publish(at, is_once)),
-        8 => prop::collection::vec(any::<(bool, bool)>(), 3).prop_map(Step::Carry),
-        2 => (1..600u64).prop_map(Step::Pass),
-        faults => (0..3usize, any::<bool>()).prop_map(|(at, is_cut)| Step::Cut(at, is_cut)),
+        8 => prop::collection::vec(any::<(bool, bool)>(), 3).prop_map(Step::Deliver),
+        2 => (1..600u64).prop_map(Step::Advance),
+        faults => (0..3usize, any::<bool>()).prop_map(|(at, is_cut)| Step::Partition(at, is_cut)),
         faults => (0..3usize).prop_map(Step::Restart),
     ];
     prop::collection::vec(step, 1..80)
@@ -54,14 +54,14 @@ impl Cluster {
                     self.publish_as(at, &payload, qos);
                     published.insert(payload);
                 }
-                Step::Carry(losses) => {
+                Step::Deliver(losses) => {
                     let mut losses = losses.into_iter();
-                    self.carry(|| losses.next().unwrap_or_default());
+                    self.deliver_requests(|| losses.next().unwrap_or_default());
                 }
-                Step::Pass(ms) => self.pass(Duration::from_millis(ms)),
-                Step::Cut(at, is_cut) => {
-                    self.is_cut[at] = is_cut;
-                    self.tell_who_lives();
+                Step::Advance(ms) => self.advance_clock(Duration::from_millis(ms)),
+                Step::Partition(at, is_cut) => {
+                    self.is_partitioned[at] = is_cut;
+                    self.notify_membership();
                 }
                 Step::Restart(at) => {
                     self.restart(at);
@@ -70,8 +70,8 @@ impl Cluster {
                 }
             }
         }
-        self.is_cut = vec![false; 3];
-        self.tell_who_lives();
+        self.is_partitioned = vec![false; 3];
+        self.notify_membership();
         for at in 0..3 {
             self.set_window(at, 2, Some(2));
         }
@@ -94,7 +94,7 @@ proptest! {
     /// Loses requests and responses while members connect, disconnect and read slowly. Each message must be
     /// processed exactly once.
     #[test]
-    fn a_group_does_each_message_once(steps in steps(false)) {
+    fn group_processes_each_message_once(steps in steps(false)) {
         let mut cluster = Cluster::new(3);
         let published = cluster.run(steps);
         let mut done = cluster.done();
@@ -105,7 +105,7 @@ proptest! {
     /// Adds partitions and restarts. A message may then be processed twice, and a restart loses the messages
     /// on that node, but no other message may be lost.
     #[test]
-    fn a_group_misses_no_message_of_a_node_that_lives(steps in steps(true)) {
+    fn group_loses_no_message_unless_a_node_restarts(steps in steps(true)) {
         let mut cluster = Cluster::new(3);
         let published = cluster.run(steps);
         let done: BTreeSet<String> = cluster.done().into_iter().collect();

@@ -30,7 +30,7 @@ pub(crate) struct Node {
 pub(crate) struct Cluster {
     pub(crate) now: Now,
     pub(crate) nodes: Vec<Node>,
-    pub(crate) is_cut: Vec<bool>,
+    pub(crate) is_partitioned: Vec<bool>,
     /// For each node, whether it acts as a version without share groups.
     pub(crate) is_old: Vec<bool>,
 }
@@ -58,8 +58,8 @@ impl Cluster {
         };
         let nodes: Vec<Node> = (0..nodes).map(node).collect();
         let mut cluster =
-            Self { now, is_cut: vec![false; nodes.len()], is_old: vec![false; nodes.len()], nodes };
-        cluster.tell_who_lives();
+            Self { now, is_partitioned: vec![false; nodes.len()], is_old: vec![false; nodes.len()], nodes };
+        cluster.notify_membership();
         cluster
     }
 
@@ -71,15 +71,16 @@ impl Cluster {
         for member in self.nodes[at].members.values_mut() {
             (member.window, member.held) = (None, Vec::new());
         }
-        self.tell_who_lives();
+        self.notify_membership();
     }
 
-    pub(crate) fn tell_who_lives(&mut self) {
+    pub(crate) fn notify_membership(&mut self) {
         let boots: Vec<Boot> = self.nodes.iter().map(|node| node.boot.clone()).collect();
         for at in 0..self.nodes.len() {
-            let lives = |other: usize| other == at || !self.is_cut[at] && !self.is_cut[other];
+            let is_live =
+                |other: usize| other == at || !self.is_partitioned[at] && !self.is_partitioned[other];
             let live: Vec<NodeId> = (0..boots.len())
-                .filter(|other| lives(*other))
+                .filter(|other| is_live(*other))
                 .map(|other| boots[other].node.clone())
                 .collect();
             self.nodes[at].exchange.handle_peers(self.now, &boots, &live);
@@ -87,7 +88,7 @@ impl Cluster {
         self.pump();
     }
 
-    pub(crate) fn pass(&mut self, time: Duration) {
+    pub(crate) fn advance_clock(&mut self, time: Duration) {
         self.now.at += time;
         for node in &mut self.nodes {
             node.exchange.handle_timeout(self.now);
@@ -111,81 +112,82 @@ impl Cluster {
 
     /// Delivers at most one share group request from each node, and returns whether anything was sent.
     /// `loses` decides for each whether the request or its response is lost.
-    pub(crate) fn carry(&mut self, mut loses: impl FnMut() -> (bool, bool)) -> bool {
-        let mut has_carried = self.carry_others();
+    pub(crate) fn deliver_requests(&mut self, mut loses: impl FnMut() -> (bool, bool)) -> bool {
+        let mut has_sent = self.sync_routes();
         for at in 0..self.nodes.len() {
             let Some(Question { to, body }) = self.nodes[at].exchange.poll_share_question(self.now) else {
                 continue;
             };
-            has_carried = true;
+            has_sent = true;
             let other = self.nodes.iter().position(|node| node.boot.node == to).unwrap();
-            let (question, answer) = loses();
-            let is_lost = question || self.is_cut[at] || self.is_cut[other];
+            let (loses_request, answer) = loses();
+            let is_lost = loses_request || self.is_partitioned[at] || self.is_partitioned[other];
             let answer = if is_lost {
                 Answer::Failed
             } else if self.is_old[other] {
                 Answer::NotSupported
             } else {
-                let heard = self.nodes[other].exchange.handle_share_question(self.now, &body);
-                let heard = heard.expect("the request is valid");
-                if answer { Answer::Failed } else { Answer::Reply(heard) }
+                let response = self.nodes[other].exchange.handle_share_question(self.now, &body);
+                let response = response.expect("the request is valid");
+                if answer { Answer::Failed } else { Answer::Reply(response) }
             };
             self.nodes[at].exchange.handle_share_answer(self.now, &to, &answer);
         }
         self.pump();
-        has_carried
+        has_sent
     }
 
     /// Delivers the requests that are not about share groups. They produce no deliveries because there are no
     /// other subscribers.
-    pub(crate) fn carry_others(&mut self) -> bool {
-        let mut has_carried = false;
+    pub(crate) fn sync_routes(&mut self) -> bool {
+        let mut has_sent = false;
         for at in 0..self.nodes.len() {
             while let Some(Question { to, body }) = self.nodes[at].exchange.poll_question(self.now) {
-                has_carried = true;
+                has_sent = true;
                 let other = self.nodes.iter().position(|node| node.boot.node == to).unwrap();
-                let is_lost = self.is_cut[at] || self.is_cut[other];
-                let hears = |node: &mut Node| node.exchange.handle_question(self.now, &body, &mut Vec::new());
-                let heard = if is_lost { None } else { hears(&mut self.nodes[other]) };
-                let answer = heard.map_or(Answer::Failed, Answer::Reply);
+                let is_lost = self.is_partitioned[at] || self.is_partitioned[other];
+                let handle =
+                    |node: &mut Node| node.exchange.handle_question(self.now, &body, &mut Vec::new());
+                let response = if is_lost { None } else { handle(&mut self.nodes[other]) };
+                let answer = response.map_or(Answer::Failed, Answer::Reply);
                 self.nodes[at].exchange.handle_answer(self.now, &to, &answer);
             }
         }
-        has_carried
+        has_sent
     }
 
     /// Delivers all requests, advancing time so that retries also run.
     pub(crate) fn settle(&mut self) {
         for _ in 0..4 {
-            while self.carry(|| (false, false)) {}
-            self.pass(Duration::from_millis(300));
+            while self.deliver_requests(|| (false, false)) {}
+            self.advance_clock(Duration::from_millis(300));
         }
     }
 
     /// Connects a member or changes its window. `None` disconnects it and requeues its unacknowledged
     /// messages.
-    pub(crate) fn set_window(&mut self, at: usize, who: u64, window: Option<usize>) {
-        let (now, node, who) = (self.now, &mut self.nodes[at], SubscriberId(who));
-        let member = node.members.entry(who).or_default();
+    pub(crate) fn set_window(&mut self, at: usize, subscriber: u64, window: Option<usize>) {
+        let (now, node, subscriber) = (self.now, &mut self.nodes[at], SubscriberId(subscriber));
+        let member = node.members.entry(subscriber).or_default();
         member.window = window;
-        if node.exchange.subscription(who, &filter(GROUP)).is_none() {
-            let how = Subscription { qos: Qos::ExactlyOnce, ..Subscription::default() };
-            node.exchange.subscribe(now, who, &filter(GROUP), how);
+        if node.exchange.subscription(subscriber, &filter(GROUP)).is_none() {
+            let options = Subscription { qos: Qos::ExactlyOnce, ..Subscription::default() };
+            node.exchange.subscribe(now, subscriber, &filter(GROUP), options);
         }
         let held = if window.is_none() { std::mem::take(&mut member.held) } else { Vec::new() };
-        let room = window.map(|window| window.saturating_sub(member.held.len()));
-        node.exchange.set_room(now, who, room);
+        let capacity = window.map(|window| window.saturating_sub(member.held.len()));
+        node.exchange.set_room(now, subscriber, capacity);
         node.exchange.give_back(now, held);
         self.pump();
     }
 
     /// Acknowledges a member's oldest message. Returns `false` if there is none.
-    pub(crate) fn acknowledge(&mut self, at: usize, who: u64) -> bool {
-        let Some(member) = self.nodes[at].members.get_mut(&SubscriberId(who)) else { return false };
+    pub(crate) fn acknowledge(&mut self, at: usize, subscriber: u64) -> bool {
+        let Some(member) = self.nodes[at].members.get_mut(&SubscriberId(subscriber)) else { return false };
         let Some(window) = member.window.filter(|_| !member.held.is_empty()) else { return false };
         let (_, message) = member.held.remove(0);
         member.done.push(text(&message));
-        self.set_window(at, who, Some(window));
+        self.set_window(at, subscriber, Some(window));
         true
     }
 
@@ -202,8 +204,8 @@ impl Cluster {
     }
 
     /// Returns the payloads that a member has acknowledged or still holds.
-    pub(crate) fn got(&self, at: usize, who: u64) -> Vec<String> {
-        let Some(member) = self.nodes[at].members.get(&SubscriberId(who)) else { return Vec::new() };
+    pub(crate) fn received(&self, at: usize, subscriber: u64) -> Vec<String> {
+        let Some(member) = self.nodes[at].members.get(&SubscriberId(subscriber)) else { return Vec::new() };
         member.done.iter().cloned().chain(member.held.iter().map(|(_, message)| text(message))).collect()
     }
 }

@@ -18,7 +18,7 @@ use phalanx_topics::{Message, Qos, Receipt, SubscriberId, TopicName};
 use crate::cluster::{Cluster, GROUP, filter};
 
 #[test]
-fn each_message_goes_to_one_member_and_the_load_is_spread_over_nodes() {
+fn each_message_goes_to_one_member_and_load_is_spread_over_nodes() {
     let mut cluster = Cluster::new(3);
     for (at, who) in [(0, 2), (1, 2), (1, 4), (2, 2)] {
         cluster.set_window(at, who, Some(100));
@@ -28,7 +28,7 @@ fn each_message_goes_to_one_member_and_the_load_is_spread_over_nodes() {
         cluster.publish(number % 3, &number.to_string());
         cluster.settle();
     }
-    let got = [(0, 2), (1, 2), (1, 4), (2, 2)].map(|(at, who)| cluster.got(at, who));
+    let got = [(0, 2), (1, 2), (1, 4), (2, 2)].map(|(at, who)| cluster.received(at, who));
     assert!(got.iter().all(|got| (20..=30).contains(&got.len())), "{:?}", got.each_ref().map(Vec::len));
     let all: BTreeSet<&String> = got.iter().flatten().collect();
     assert_eq!(
@@ -40,19 +40,19 @@ fn each_message_goes_to_one_member_and_the_load_is_spread_over_nodes() {
 }
 
 #[test]
-fn a_publisher_waits_until_the_node_of_the_member_has_the_message() {
+fn publisher_waits_until_the_members_node_has_the_message() {
     let mut cluster = Cluster::new(2);
     cluster.set_window(1, 2, Some(1));
     cluster.settle();
     let receipt = cluster.publish(0, "1").expect("the message is assigned to another node");
     assert!(!cluster.nodes[0].settled.contains(&receipt));
-    cluster.carry(|| (false, false));
+    cluster.deliver_requests(|| (false, false));
     assert!(cluster.nodes[0].settled.contains(&receipt));
     assert_eq!(cluster.publish(0, "2"), None, "no member is ready, so the message is queued locally");
 }
 
 #[test]
-fn what_waits_for_a_group_goes_to_the_first_member_that_is_ready_anywhere_in_order() {
+fn queued_messages_go_in_order_to_the_first_ready_member() {
     let mut cluster = Cluster::new(3);
     cluster.set_window(1, 2, Some(1));
     cluster.set_window(2, 2, None);
@@ -61,21 +61,21 @@ fn what_waits_for_a_group_goes_to_the_first_member_that_is_ready_anywhere_in_ord
         cluster.publish(0, &number.to_string());
         cluster.settle();
     }
-    assert_eq!(cluster.got(1, 2), ["0"]);
+    assert_eq!(cluster.received(1, 2), ["0"]);
     cluster.set_window(2, 2, Some(9));
     cluster.settle();
-    assert_eq!(cluster.got(2, 2), ["1", "2", "3", "4"]);
+    assert_eq!(cluster.received(2, 2), ["1", "2", "3", "4"]);
     cluster.set_window(1, 2, None);
     cluster.settle();
     assert_eq!(
-        cluster.got(2, 2),
+        cluster.received(2, 2),
         ["1", "2", "3", "4", "0"],
         "the disconnected member's message is redelivered"
     );
 }
 
 #[test]
-fn two_publishers_that_think_that_a_member_has_room_for_both_do_not_lose_a_message() {
+fn no_message_is_lost_when_two_publishers_overfill_a_member() {
     let mut cluster = Cluster::new(4);
     cluster.set_window(0, 2, Some(1));
     cluster.set_window(3, 2, None);
@@ -83,63 +83,63 @@ fn two_publishers_that_think_that_a_member_has_room_for_both_do_not_lose_a_messa
     cluster.publish(1, "1").unwrap();
     let refused = cluster.publish(2, "2").unwrap();
     cluster.settle();
-    assert_eq!(cluster.got(0, 2), ["1"]);
+    assert_eq!(cluster.received(0, 2), ["1"]);
     assert!(cluster.nodes[2].settled.contains(&refused), "the refused message is in the group's queue");
     assert!(cluster.acknowledge(0, 2));
     cluster.settle();
-    assert_eq!(cluster.got(0, 2), ["1", "2"]);
+    assert_eq!(cluster.received(0, 2), ["1", "2"]);
 }
 
 #[test]
-fn a_node_that_is_lost_gives_its_share_to_others() {
+fn messages_for_an_unreachable_node_are_reassigned() {
     let mut cluster = Cluster::new(3);
     cluster.set_window(1, 2, Some(100));
     cluster.set_window(2, 2, Some(100));
     cluster.settle();
     let receipts: Vec<Receipt> =
         (0..10).map(|number| cluster.publish(0, &number.to_string()).unwrap()).collect();
-    cluster.is_cut[1] = true;
-    cluster.carry(|| (false, false));
-    cluster.tell_who_lives();
+    cluster.is_partitioned[1] = true;
+    cluster.deliver_requests(|| (false, false));
+    cluster.notify_membership();
     cluster.settle();
     assert!(receipts.iter().all(|receipt| cluster.nodes[0].settled.contains(receipt)));
-    let mut got = cluster.got(2, 2);
+    let mut got = cluster.received(2, 2);
     got.sort();
     assert_eq!(got, (0..10).map(|number| number.to_string()).collect::<Vec<_>>());
 }
 
 #[test]
-fn a_message_of_qos_2_that_may_have_been_taken_waits_for_the_word_of_its_node() {
+fn qos_2_message_with_a_lost_response_is_not_reassigned() {
     let mut cluster = Cluster::new(3);
     cluster.set_window(1, 2, Some(100));
     cluster.settle();
     let receipt = cluster.publish_as(0, "once", Qos::ExactlyOnce).unwrap();
-    cluster.carry(|| (false, true));
-    assert_eq!(cluster.got(1, 2), ["once"], "the message arrives although the response is lost");
+    cluster.deliver_requests(|| (false, true));
+    assert_eq!(cluster.received(1, 2), ["once"], "the message arrives although the response is lost");
     cluster.set_window(2, 2, Some(100));
-    cluster.is_cut[1] = true;
-    cluster.tell_who_lives();
+    cluster.is_partitioned[1] = true;
+    cluster.notify_membership();
     cluster.settle();
     assert!(
         cluster.nodes[0].settled.contains(&receipt),
         "the publisher does not wait for the unreachable node"
     );
-    cluster.is_cut[1] = false;
-    cluster.tell_who_lives();
+    cluster.is_partitioned[1] = false;
+    cluster.notify_membership();
     cluster.settle();
-    assert_eq!((cluster.got(1, 2), cluster.got(2, 2)), (vec!["once".to_owned()], Vec::new()));
+    assert_eq!((cluster.received(1, 2), cluster.received(2, 2)), (vec!["once".to_owned()], Vec::new()));
 }
 
 /// An acknowledged message must not be lost because two nodes have only just connected.
 #[test]
-fn a_node_that_has_just_started_serves_groups_of_which_it_has_not_heard() {
+fn restarted_node_replays_messages_to_groups_that_it_discovers() {
     let mut cluster = Cluster::new(2);
     cluster.set_window(1, 2, Some(100));
     cluster.settle();
     cluster.restart(0);
     cluster.publish(0, "at once");
     cluster.settle();
-    assert_eq!(cluster.got(1, 2), ["at once"]);
+    assert_eq!(cluster.received(1, 2), ["at once"]);
     let mut other = Message::new(TopicName::new("other").unwrap(), "");
     other.qos = Qos::AtLeastOnce;
     let receipt = cluster.nodes[0].exchange.publish(cluster.now, None, other, &mut Vec::new()).unwrap();
@@ -147,16 +147,16 @@ fn a_node_that_has_just_started_serves_groups_of_which_it_has_not_heard() {
 }
 
 #[test]
-fn a_node_of_an_earlier_version_is_asked_once_and_holds_up_nothing() {
+fn node_without_share_support_is_contacted_once_and_blocks_nothing() {
     let mut cluster = Cluster::new(3);
     cluster.is_old[2] = true;
     cluster.set_window(1, 2, Some(100));
     cluster.settle();
     cluster.publish(0, "1").unwrap();
     cluster.settle();
-    assert_eq!(cluster.got(1, 2), ["1"]);
-    cluster.pass(Duration::from_secs(60));
-    while cluster.carry_others() {}
+    assert_eq!(cluster.received(1, 2), ["1"]);
+    cluster.advance_clock(Duration::from_secs(60));
+    while cluster.sync_routes() {}
     for node in &mut cluster.nodes {
         assert_eq!(node.exchange.poll_share_question(cluster.now), None);
         assert!(node.exchange.poll_timeout().is_none_or(|at| at > cluster.now.at));
@@ -164,7 +164,7 @@ fn a_node_of_an_earlier_version_is_asked_once_and_holds_up_nothing() {
 }
 
 #[test]
-fn the_last_member_takes_the_queue_of_its_group_along() {
+fn queue_is_dropped_when_the_last_member_leaves() {
     let mut cluster = Cluster::new(2);
     cluster.set_window(1, 2, None);
     cluster.settle();
@@ -175,5 +175,5 @@ fn the_last_member_takes_the_queue_of_its_group_along() {
     assert!(cluster.nodes.iter().all(|node| node.exchange.filters(9).is_empty()));
     cluster.set_window(1, 4, Some(9));
     cluster.settle();
-    assert!(cluster.got(1, 4).is_empty());
+    assert!(cluster.received(1, 4).is_empty());
 }

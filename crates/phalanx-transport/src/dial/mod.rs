@@ -4,8 +4,8 @@
 //! but starts the next one in parallel after a short delay. Only one attempt authenticates at a time, so the
 //! peer sees a single link rather than two of which one is dropped.
 
+mod accepted_secrets;
 mod paths;
-mod proofs;
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,15 +18,15 @@ use quinn::ConnectError;
 use tokio::sync::{Mutex as AsyncMutex, Notify, SetOnce};
 use tokio::time::{Instant, sleep_until};
 
+use crate::auth::Authenticator;
 use crate::canonical::canonical;
 use crate::dial_error::DialError;
 use crate::link::Link;
-use crate::prove::Prover;
 use crate::tcp::TcpSide;
 use crate::tls::SERVER_NAME;
 use crate::trust::Credential;
+use accepted_secrets::AcceptedSecrets;
 use paths::Paths;
-use proofs::Proofs;
 
 /// How long QUIC is tried alone. This covers its first packet and two retransmissions.
 const HEAD_START: Duration = Duration::from_secs(2);
@@ -37,28 +37,36 @@ const TCP_HEAD_START: Duration = Duration::from_secs(1);
 
 /// The total time allowed for a dial that the peer has answered. A busy peer queues diallers until a
 /// handshake slot is free.
-const ANSWERED_MAX: Duration = Duration::from_secs(12);
+const ANSWERED_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// The outgoing side of an endpoint, which dials peers and authenticates the connections.
 pub(crate) struct Dialler {
     pub(crate) quinn: quinn::Endpoint,
     pub(crate) client: quinn::ClientConfig,
-    pub(crate) prover: Arc<Prover>,
+    pub(crate) authenticator: Arc<Authenticator>,
     pub(crate) tcp: Option<Arc<TcpSide>>,
     pub(crate) timeout: Duration,
     paths: Mutex<Paths>,
-    proofs: Mutex<Proofs>,
+    accepted_secrets: Mutex<AcceptedSecrets>,
 }
 
 impl Dialler {
     pub(crate) fn new(
         quinn: quinn::Endpoint,
         client: quinn::ClientConfig,
-        prover: Arc<Prover>,
+        authenticator: Arc<Authenticator>,
         tcp: Option<Arc<TcpSide>>,
         timeout: Duration,
     ) -> Self {
-        Self { quinn, client, prover, tcp, timeout, paths: Mutex::default(), proofs: Mutex::default() }
+        Self {
+            quinn,
+            client,
+            authenticator,
+            tcp,
+            timeout,
+            paths: Mutex::default(),
+            accepted_secrets: Mutex::default(),
+        }
     }
 
     /// Returns the available transports in the order in which to try them for `address`.
@@ -70,13 +78,13 @@ impl Dialler {
         paths.order(Instant::now(), canonical(address))
     }
 
-    fn proven(&self, address: SocketAddr, kind: TransportKind) {
+    fn record_success(&self, address: SocketAddr, kind: TransportKind) {
         let mut paths = self.paths.lock().unwrap_or_else(PoisonError::into_inner);
-        paths.proven(Instant::now(), canonical(address), kind);
+        paths.record_success(Instant::now(), canonical(address), kind);
     }
 
-    fn proofs(&self) -> MutexGuard<'_, Proofs> {
-        self.proofs.lock().unwrap_or_else(PoisonError::into_inner)
+    fn accepted_secrets(&self) -> MutexGuard<'_, AcceptedSecrets> {
+        self.accepted_secrets.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Dials `address` over the transport `over`, or over each in turn. If the peer rejects the current
@@ -88,17 +96,17 @@ impl Dialler {
         answered: &SetOnce<()>,
     ) -> Result<Link, DialError> {
         self.check_alive(address)?;
-        let (mut secrets, peer) = (self.prover.credential.each(), canonical(address));
-        let present = secrets[0].present_public();
+        let (mut secrets, peer) = (self.authenticator.credential.split_by_secret(), canonical(address));
+        let current = secrets[0].present_public();
         if secrets.len() > 1 {
-            self.proofs().order(Instant::now(), peer, &mut secrets);
+            self.accepted_secrets().order(Instant::now(), peer, &mut secrets);
         }
         for secret in &secrets {
-            match self.dial_by(secret, address, over, answered).await {
+            match self.dial_with_secret(secret, address, over, answered).await {
                 Err(DialError::WrongSecret) => {}
                 Ok(link) if secrets.len() > 1 => {
-                    let taken = secret.present_public();
-                    self.proofs().taken(Instant::now(), peer, &taken, taken == present);
+                    let accepted = secret.present_public();
+                    self.accepted_secrets().record(Instant::now(), peer, &accepted, accepted == current);
                     return Ok(link);
                 }
                 outcome => return outcome,
@@ -107,61 +115,61 @@ impl Dialler {
         Err(DialError::WrongSecret)
     }
 
-    async fn dial_by(
+    async fn dial_with_secret(
         &self,
         secret: &Credential,
         address: SocketAddr,
         over: Option<TransportKind>,
         answered: &SetOnce<()>,
     ) -> Result<Link, DialError> {
-        let began = Instant::now();
-        let mut deadline = began + self.timeout;
+        let start = Instant::now();
+        let mut deadline = start + self.timeout;
         let mut order = over.map_or_else(|| self.order(address), |kind| vec![kind]).into_iter();
-        let proving = AsyncMutex::new(());
+        let auth_lock = AsyncMutex::new(());
         // A busy peer answers on one transport long before it authenticates. Trying the other transports too
         // would only add to its load.
-        let (heard, mut is_heard) = (Notify::new(), false);
+        let (responded, mut has_responded) = (Notify::new(), false);
         // Once a TCP connection is established, its handshake gets a full dial timeout, regardless of earlier
         // attempts.
-        let reached = Notify::new();
-        let reach = || reached.notify_one();
-        let hear = || {
-            heard.notify_one();
+        let connected = Notify::new();
+        let on_connected = || connected.notify_one();
+        let on_response = || {
+            responded.notify_one();
             // Fails if it is already set.
             let _ = answered.set(());
         };
         let (mut attempts, mut next_at, mut failed) = (FuturesUnordered::new(), Instant::now(), None);
         loop {
-            let has_next = order.len() > 0 && !is_heard;
+            let has_next = order.len() > 0 && !has_responded;
             if attempts.is_empty() || (Instant::now() >= next_at && has_next) {
                 let Some(kind) = order.next() else {
                     return Err(failed.unwrap_or(DialError::TimedOut));
                 };
-                attempts.push(self.attempt(secret, address, kind, &proving, &hear, &reach));
+                attempts.push(self.attempt(secret, address, kind, &auth_lock, &on_response, &on_connected));
                 next_at = Instant::now() + head_start(kind);
             }
-            let has_next = order.len() > 0 && !is_heard;
+            let has_next = order.len() > 0 && !has_responded;
             tokio::select! {
                 biased;
                 // Checked first, so that a response to an attempt that is ending is not attributed to the
                 // next attempt.
-                () = heard.notified() => {
-                    is_heard = true;
-                    deadline = deadline.max(began + ANSWERED_MAX);
+                () = responded.notified() => {
+                    has_responded = true;
+                    deadline = deadline.max(start + ANSWERED_TIMEOUT);
                 }
-                () = reached.notified() => deadline = deadline.max(Instant::now() + self.timeout),
+                () = connected.notified() => deadline = deadline.max(Instant::now() + self.timeout),
                 Some((kind, outcome)) = attempts.next() => match outcome {
                     Ok(link) => {
                         if over.is_none() {
-                            self.proven(address, kind);
+                            self.record_success(address, kind);
                         }
                         return Ok(link);
                     }
-                    Err(error) if !is_of_the_way(&error) => return Err(error),
+                    Err(error) if !is_path_error(&error) => return Err(error),
                     Err(error) => {
                         tracing::debug!(%address, %kind, %error, "cannot connect over this transport");
                         failed.get_or_insert(error);
-                        (is_heard, next_at) = (false, Instant::now());
+                        (has_responded, next_at) = (false, Instant::now());
                     }
                 },
                 () = sleep_until(deadline) => return Err(failed.unwrap_or(DialError::TimedOut)),
@@ -172,7 +180,7 @@ impl Dialler {
 
     /// Fails if the process at `address` was recently found dead.
     fn check_alive(&self, address: SocketAddr) -> Result<(), DialError> {
-        if !self.prover.evidence.is_gone(address) {
+        if !self.authenticator.evidence.is_gone(address) {
             return Ok(());
         }
         Err(DialError::Unreachable { address, why: "the process at that address has just died".to_owned() })
@@ -183,15 +191,15 @@ impl Dialler {
         secret: &Credential,
         address: SocketAddr,
         kind: TransportKind,
-        proving: &AsyncMutex<()>,
-        hear: &(dyn Fn() + Sync),
-        reach: &(dyn Fn() + Sync),
+        auth_lock: &AsyncMutex<()>,
+        on_response: &(dyn Fn() + Sync),
+        on_connected: &(dyn Fn() + Sync),
     ) -> (TransportKind, Result<Link, DialError>) {
         // Boxed because dials are rare and these futures would otherwise enlarge the future of every caller.
         let outcome = match kind {
-            TransportKind::Quic => Box::pin(self.over_quic(secret, address, proving, hear)).await,
+            TransportKind::Quic => Box::pin(self.over_quic(secret, address, auth_lock, on_response)).await,
             TransportKind::Tls | TransportKind::WebSocket => {
-                Box::pin(self.over_tcp(secret, address, kind, proving, hear, reach)).await
+                Box::pin(self.over_tcp(secret, address, kind, auth_lock, on_response, on_connected)).await
             }
         };
         (kind, outcome)
@@ -201,28 +209,28 @@ impl Dialler {
         &self,
         secret: &Credential,
         address: SocketAddr,
-        proving: &AsyncMutex<()>,
-        hear: &(dyn Fn() + Sync),
+        auth_lock: &AsyncMutex<()>,
+        on_response: &(dyn Fn() + Sync),
     ) -> Result<Link, DialError> {
-        let long = self.prover.long_datagrams.as_ref().and_then(|long| long.client(address));
+        let long = self.authenticator.long_datagrams.as_ref().and_then(|long| long.client(address));
         let settings = long.unwrap_or_else(|| self.client.clone());
         let connecting = self.quinn.connect_with(settings, address, SERVER_NAME);
         let connecting = connecting.map_err(|error| match error {
             ConnectError::EndpointStopping => DialError::Closed,
             error => DialError::Unreachable { address, why: error.to_string() },
         })?;
-        let mut watch = self.prover.evidence.watch_dial(address);
+        let mut watch = self.authenticator.evidence.watch_dial(address);
         let connection = tokio::select! {
             biased;
             connection = connecting => connection?,
-            () = watch.unreachable(hear) => {
+            () = watch.unreachable(on_response) => {
                 let why = "its host reports that no process listens on that port".to_owned();
                 return Err(DialError::Unreachable { address, why });
             }
         };
         drop(watch);
-        let _turn = proving.lock().await;
-        Ok(self.prover.dialled(connection, secret).await?)
+        let _guard = auth_lock.lock().await;
+        Ok(self.authenticator.outgoing(connection, secret).await?)
     }
 
     async fn over_tcp(
@@ -230,18 +238,18 @@ impl Dialler {
         secret: &Credential,
         address: SocketAddr,
         kind: TransportKind,
-        proving: &AsyncMutex<()>,
-        hear: &(dyn Fn() + Sync),
-        reach: &(dyn Fn() + Sync),
+        auth_lock: &AsyncMutex<()>,
+        on_response: &(dyn Fn() + Sync),
+        on_connected: &(dyn Fn() + Sync),
     ) -> Result<Link, DialError> {
         let Some(tcp) = &self.tcp else {
             let why = format!("this network has no TCP, which {kind} needs");
             return Err(DialError::Unreachable { address, why });
         };
-        let secured = tcp.connect(address, kind, reach).await?;
-        hear();
-        let _turn = proving.lock().await;
-        Ok(self.prover.dialled_tcp(secured, &tcp.links, secret).await?)
+        let secured = tcp.connect(address, kind, on_connected).await?;
+        on_response();
+        let _guard = auth_lock.lock().await;
+        Ok(self.authenticator.outgoing_tcp(secured, &tcp.links, secret).await?)
     }
 }
 
@@ -255,7 +263,7 @@ fn head_start(kind: TransportKind) -> Duration {
 
 /// Returns whether `error` concerns the network path rather than the peer, so that another transport may
 /// succeed.
-fn is_of_the_way(error: &DialError) -> bool {
+fn is_path_error(error: &DialError) -> bool {
     matches!(error, DialError::Unreachable { .. } | DialError::TimedOut | DialError::Lost(_))
 }
 

@@ -11,7 +11,7 @@ use phalanx_base::TransportKind;
 use tokio::time::Instant;
 
 /// How long a successful fallback transport is preferred before QUIC is tried first again.
-const KEPT: Duration = Duration::from_secs(600);
+const PREFERENCE_TTL: Duration = Duration::from_secs(600);
 /// The maximum number of peers remembered, several times as many as a node dials. When the map is full, the
 /// entry closest to expiry is evicted.
 const PATHS_MAX: usize = 4096;
@@ -38,7 +38,7 @@ impl Paths {
     }
 
     /// Records that the transport `kind` produced a link to `address`.
-    pub(super) fn proven(&mut self, now: Instant, address: SocketAddr, kind: TransportKind) {
+    pub(super) fn record_success(&mut self, now: Instant, address: SocketAddr, kind: TransportKind) {
         if kind == TransportKind::Quic {
             self.0.remove(&address);
             return;
@@ -47,11 +47,11 @@ impl Paths {
             let next = self.0.iter().min_by_key(|(_, path)| path.until).map(|(address, _)| *address);
             next.and_then(|next| self.0.remove(&next));
         }
-        let path = Path { kind, until: now + KEPT };
+        let path = Path { kind, until: now + PREFERENCE_TTL };
         match self.0.get_mut(&address) {
             // The expiry is not extended, so that QUIC is retried even if the peer is dialled often.
-            Some(present) if present.kind == kind && now < present.until => {}
-            Some(present) => *present = path,
+            Some(existing) if existing.kind == kind && now < existing.until => {}
+            Some(existing) => *existing = path,
             None => drop(self.0.insert(address, path)),
         }
     }
@@ -67,30 +67,30 @@ mod tests {
     }
 
     #[test]
-    fn what_got_through_comes_first_for_a_while() {
+    fn successful_transport_is_preferred_until_expiry() {
         let (start, mut paths) = (Instant::now(), Paths::default());
         assert_eq!(paths.order(start, address(1)), [Quic, Tls, WebSocket]);
-        paths.proven(start, address(1), WebSocket);
+        paths.record_success(start, address(1), WebSocket);
         assert_eq!(paths.order(start, address(1)), [WebSocket, Quic, Tls]);
         assert_eq!(
             paths.order(start, address(2)),
             [Quic, Tls, WebSocket],
             "the preference applies to one peer only"
         );
-        let later = start + KEPT - Duration::from_secs(1);
-        paths.proven(later, address(1), WebSocket);
+        let later = start + PREFERENCE_TTL - Duration::from_secs(1);
+        paths.record_success(later, address(1), WebSocket);
         assert_eq!(paths.order(later, address(1)), [WebSocket, Quic, Tls]);
-        assert_eq!(paths.order(start + KEPT, address(1)), [Quic, Tls, WebSocket]);
-        paths.proven(start + KEPT, address(1), Tls);
-        paths.proven(start + KEPT, address(1), Quic);
-        assert_eq!(paths.order(start + KEPT, address(1)), [Quic, Tls, WebSocket]);
+        assert_eq!(paths.order(start + PREFERENCE_TTL, address(1)), [Quic, Tls, WebSocket]);
+        paths.record_success(start + PREFERENCE_TTL, address(1), Tls);
+        paths.record_success(start + PREFERENCE_TTL, address(1), Quic);
+        assert_eq!(paths.order(start + PREFERENCE_TTL, address(1)), [Quic, Tls, WebSocket]);
     }
 
     #[test]
-    fn memory_is_bounded_and_the_oldest_goes() {
+    fn oldest_entry_is_evicted_when_full() {
         let (start, mut paths) = (Instant::now(), Paths::default());
         for n in 0..PATHS_MAX + 10 {
-            paths.proven(start + Duration::from_millis(n as u64), address(n), Tls);
+            paths.record_success(start + Duration::from_millis(n as u64), address(n), Tls);
         }
         assert_eq!(paths.0.len(), PATHS_MAX);
         let now = start + Duration::from_secs(10);

@@ -3,30 +3,30 @@
 use super::*;
 use crate::config::EndpointConfig;
 use crate::endpoint::Endpoint;
-use crate::liar::Liar;
+use crate::faulty_network::FaultyNetwork;
 use crate::{AdmitAll, CloseReason, LinkLost, LocalNode, Seams, Secret, SystemEntropy};
 use phalanx_base::{Boot, Generation, NodeId, Role};
 
 /// Two endpoints whose UDP sockets drop all packets.
-struct Scene {
+struct Fixture {
     a: Endpoint,
     b: Endpoint,
-    liar: Liar,
+    network: FaultyNetwork,
 }
 
-fn scene(config: EndpointConfig) -> Scene {
-    let (secret, liar) = (Secret::generate(&SystemEntropy::new()), Liar::new());
-    liar.mute();
+fn fixture(config: EndpointConfig) -> Fixture {
+    let (secret, network) = (Secret::generate(&SystemEntropy::new()), FaultyNetwork::new());
+    network.block();
     let bind = |name| {
         let boot = Boot { node: NodeId::new(name).unwrap(), generation: Generation::from_u64(1) };
         let local = LocalNode { cluster: "media".into(), boot, role: Role::Control };
-        let (here, seams) = ("127.0.0.1:0".parse().unwrap(), Seams { network: &liar, ..Seams::real() });
-        Endpoint::bind(config, local, (&secret).into(), here, &seams, Arc::new(AdmitAll)).unwrap()
+        let (listen, seams) = ("127.0.0.1:0".parse().unwrap(), Seams { network: &network, ..Seams::real() });
+        Endpoint::bind(config, local, (&secret).into(), listen, &seams, Arc::new(AdmitAll)).unwrap()
     };
-    Scene { a: bind("a"), b: bind("b"), liar }
+    Fixture { a: bind("a"), b: bind("b"), network }
 }
 
-impl Scene {
+impl Fixture {
     /// Dials `b` from `a`, and returns the result and the time it took.
     async fn dial(&self) -> (Result<Link, DialError>, Duration) {
         let begin = Instant::now();
@@ -48,70 +48,70 @@ impl Scene {
 }
 
 #[tokio::test]
-async fn tls_gets_through_where_udp_is_blocked_and_comes_first_the_next_time() {
-    let scene = scene(EndpointConfig::default());
-    let (link, first) = scene.dial().await;
+async fn falls_back_to_tls_and_prefers_it_next_time() {
+    let fixture = fixture(EndpointConfig::default());
+    let (link, first) = fixture.dial().await;
     assert_eq!(link.unwrap().transport(), Some(TransportKind::Tls));
     assert!(first >= HEAD_START, "QUIC's head start was only {first:?}");
-    let (link, second) = scene.dial().await;
+    let (link, second) = fixture.dial().await;
     assert_eq!(link.unwrap().transport(), Some(TransportKind::Tls));
     assert!(second < HEAD_START, "the dial took {second:?} although TLS is known to work");
-    scene.liar.unmute();
-    scene.a.dialler().proven(scene.b.local_addr(), TransportKind::Quic);
-    let (link, _) = scene.dial().await;
+    fixture.network.unblock();
+    fixture.a.dialler().record_success(fixture.b.local_addr(), TransportKind::Quic);
+    let (link, _) = fixture.dial().await;
     assert_eq!(link.unwrap().transport(), Some(TransportKind::Quic));
 }
 
 #[tokio::test]
-async fn websocket_gets_through_where_nothing_else_does() {
-    let scene = scene(EndpointConfig { listen_tls: false, ..EndpointConfig::default() });
-    let (link, _) = scene.dial().await;
+async fn falls_back_to_websocket_when_tls_is_disabled() {
+    let fixture = fixture(EndpointConfig { listen_tls: false, ..EndpointConfig::default() });
+    let (link, _) = fixture.dial().await;
     assert_eq!(link.unwrap().transport(), Some(TransportKind::WebSocket));
 }
 
 #[tokio::test]
-async fn nobody_who_listens_for_nothing_is_reached() {
+async fn dial_fails_when_peer_has_no_tcp_listener() {
     let config = EndpointConfig {
         listen_tls: false,
         listen_websocket: false,
         dial_timeout: Duration::from_secs(2),
         ..EndpointConfig::default()
     };
-    let (error, _) = scene(config).dial().await;
+    let (error, _) = fixture(config).dial().await;
     assert!(matches!(error, Err(DialError::Unreachable { .. } | DialError::TimedOut)), "{error:?}");
 }
 
 #[tokio::test]
-async fn what_a_peer_says_ends_the_dial_over_each_transport() {
-    let scene = scene(EndpointConfig::default());
-    let address = scene.b.local_addr();
-    let other = Scene { b: scene.b.clone(), ..self::scene(EndpointConfig::default()) };
+async fn peer_refusal_and_shutdown_are_reported_over_tcp() {
+    let fixture = fixture(EndpointConfig::default());
+    let address = fixture.b.local_addr();
+    let other = Fixture { b: fixture.b.clone(), ..self::fixture(EndpointConfig::default()) };
     assert_eq!(other.dial().await.0.unwrap_err(), DialError::WrongSecret);
     let mut links = Vec::new();
     for transport in [TransportKind::Tls, TransportKind::WebSocket] {
-        let dial = scene.a.dial_over(address, transport);
-        let (link, accepted) = tokio::join!(dial, scene.b.accept());
+        let dial = fixture.a.dial_over(address, transport);
+        let (link, accepted) = tokio::join!(dial, fixture.b.accept());
         let (link, accepted) = (link.unwrap(), accepted.unwrap());
         assert_eq!((link.transport(), accepted.transport()), (Some(transport), Some(transport)));
         links.push((link, accepted));
     }
-    assert!(scene.b.close_flushed(CloseReason::Shutdown, Duration::from_secs(5)).await);
+    assert!(fixture.b.close_flushed(CloseReason::Shutdown, Duration::from_secs(5)).await);
     for (link, _) in links {
         assert_eq!(link.closed().await, LinkLost::ClosedByPeer(CloseReason::Shutdown));
     }
-    scene.b.wait_idle().await;
+    fixture.b.wait_idle().await;
     assert!(std::net::TcpListener::bind(address).is_ok(), "the port is free");
 }
 
 #[tokio::test]
-async fn a_port_that_is_taken_for_tcp_is_an_error_that_says_so() {
+async fn bind_error_names_tcp_when_tcp_port_is_in_use() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let boot = Boot { node: NodeId::new("a").unwrap(), generation: Generation::from_u64(1) };
     let local = LocalNode { cluster: "media".into(), boot, role: Role::Control };
     let secret = Secret::generate(&SystemEntropy::new());
-    let here = taken.local_addr().unwrap();
+    let listen = taken.local_addr().unwrap();
     let bind = |config| {
-        Endpoint::bind(config, local.clone(), (&secret).into(), here, &Seams::real(), Arc::new(AdmitAll))
+        Endpoint::bind(config, local.clone(), (&secret).into(), listen, &Seams::real(), Arc::new(AdmitAll))
     };
     let error = bind(EndpointConfig::default()).unwrap_err();
     assert!(error.to_string().contains("for TCP"), "{error}");

@@ -1,11 +1,11 @@
 //! The endpoint: a socket that dials and accepts connections and yields links to authenticated peers.
 
-mod closing;
-mod entrance;
-mod inside;
+mod admission;
+mod running_handshakes;
 mod secrets;
+mod shutdown;
 mod source;
-mod waiting;
+mod wait_queue;
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -17,8 +17,9 @@ use quinn::Incoming;
 use tokio::sync::{Mutex, SetOnce};
 
 use crate::admit::Admit;
-use crate::annex::Annexes;
+use crate::auth::{Authenticator, LinkRegistry};
 use crate::bind_error::BindError;
+use crate::bulk::BulkConnector;
 use crate::config::EndpointConfig;
 use crate::dial::Dialler;
 use crate::dial_error::DialError;
@@ -26,7 +27,6 @@ use crate::handshake::WireRange;
 use crate::host_names::HostNames;
 use crate::link::Link;
 use crate::network::ByteStream;
-use crate::prove::{Proved, Prover};
 use crate::quic::long_datagrams::LongDatagrams;
 use crate::quic::settings::Settings;
 use crate::quic::socket::Adapter;
@@ -34,7 +34,7 @@ use crate::seams::{Seams, SpawnRuntime};
 use crate::tcp::{Sockets, TcpLinks, TcpSide};
 use crate::tls::Tls;
 use crate::trust::{Credential, LocalNode, check_name};
-use entrance::{Entrance, at, send_away};
+use admission::{Admission, refuse_busy, wait_for_deadline};
 
 /// A socket that dials peers and accepts their connections. Clones are cheap and refer to the same endpoint.
 ///
@@ -49,13 +49,13 @@ struct Inner {
     tcp: Option<Arc<TcpSide>>,
     config: EndpointConfig,
     local_addr: SocketAddr,
-    prover: Arc<Prover>,
+    authenticator: Arc<Authenticator>,
     adapter: Arc<Adapter>,
     is_closed: AtomicBool,
     /// The running and queued incoming handshakes, driven by the task that awaits [`Endpoint::accept`].
-    entrance: Mutex<Entrance>,
+    admission: Mutex<Admission>,
     /// The number of running and queued incoming handshakes.
-    at_entrance: AtomicUsize,
+    handshake_count: AtomicUsize,
 }
 
 impl Endpoint {
@@ -101,21 +101,21 @@ impl Endpoint {
         let endpoint_closed = Arc::new(OnceLock::new());
         let evidence = Arc::default();
         let entropy = seams.entropy.clone();
-        let prover = Prover {
+        let authenticator = Authenticator {
             local,
             previous: OnceLock::new(),
             wire,
             credential,
-            proved: Proved::default(),
+            links: LinkRegistry::default(),
             entropy,
             admit,
             handshake_timeout,
             endpoint_closed,
             evidence,
-            annexes: None,
+            bulk_connector: None,
             long_datagrams: None,
         };
-        Self::bind_unchecked(config, prover, listen, seams)
+        Self::bind_unchecked(config, authenticator, listen, seams)
     }
 
     /// Sets the generation of this node's previous boot, which is sent to peers in all later handshakes (see
@@ -124,26 +124,32 @@ impl Endpoint {
     /// nothing.
     pub fn follow(&self, previous: Generation) {
         // Fails if it is already set.
-        let _ = self.0.prover.previous.set(previous);
+        let _ = self.0.authenticator.previous.set(previous);
     }
 
     /// Binds an endpoint without checking that the credential permits the role, as a malicious node would.
     pub(crate) fn bind_unchecked(
         config: EndpointConfig,
-        mut prover: Prover,
+        mut authenticator: Authenticator,
         listen: SocketAddr,
         seams: &Seams<'_>,
     ) -> Result<Self, BindError> {
         tokio::runtime::Handle::try_current().map_err(|_| BindError::NoRuntime)?;
-        let config = config.with_timely_keep_alives();
-        let tls =
-            Tls::new(&seams.tls, &*prover.entropy).map_err(|error| BindError::Tls(error.to_string()))?;
-        let reset_key = prover.credential.reset_key(&prover.local);
-        let settings = Settings::new(&config, prover.local.role, &tls, &prover.entropy, reset_key.as_slice());
+        let config = config.with_capped_keep_alives();
+        let tls = Tls::new(&seams.tls, &*authenticator.entropy)
+            .map_err(|error| BindError::Tls(error.to_string()))?;
+        let reset_key = authenticator.credential.reset_key(&authenticator.local);
+        let settings = Settings::new(
+            &config,
+            authenticator.local.role,
+            &tls,
+            &authenticator.entropy,
+            reset_key.as_slice(),
+        );
         let failed = |source| BindError::Socket { listen, source };
         let Sockets { udp, local_addr, listener } = Sockets::bind(&config, listen, seams.network)?;
-        let (evidence, role) = (&prover.evidence, prover.local.role);
-        seams.spawn.spawn(evidence.ask_the_quiet(role, config.worker_keep_alive_interval));
+        let (evidence, role) = (&authenticator.evidence, authenticator.local.role);
+        seams.spawn.spawn(evidence.ping_idle_peers(role, config.worker_keep_alive_interval));
         let adapter = Arc::new(Adapter::new(udp, evidence.clone()));
         let quinn = quinn::Endpoint::new_with_abstract_socket(
             settings.endpoint,
@@ -164,26 +170,32 @@ impl Endpoint {
                 links,
             ))
         });
-        prover.annexes =
-            tcp.as_ref().map(|tcp| Arc::new(Annexes::new(tcp, &prover, config.listen_tls, seams)));
-        let [at_once, searching] = settings.long;
-        prover.long_datagrams = Some(LongDatagrams { socket: adapter.clone(), at_once, searching });
-        let (entrance, prover) = (Mutex::default(), Arc::new(prover));
-        let dialler =
-            Dialler::new(quinn.clone(), settings.client, prover.clone(), tcp.clone(), config.dial_timeout);
+        authenticator.bulk_connector = tcp
+            .as_ref()
+            .map(|tcp| Arc::new(BulkConnector::new(tcp, &authenticator, config.listen_tls, seams)));
+        let [loopback, probing] = settings.long;
+        authenticator.long_datagrams = Some(LongDatagrams { socket: adapter.clone(), loopback, probing });
+        let (admission, authenticator) = (Mutex::default(), Arc::new(authenticator));
+        let dialler = Dialler::new(
+            quinn.clone(),
+            settings.client,
+            authenticator.clone(),
+            tcp.clone(),
+            config.dial_timeout,
+        );
         let is_closed = AtomicBool::new(false);
-        let at_entrance = AtomicUsize::new(0);
+        let handshake_count = AtomicUsize::new(0);
         Ok(Self(Arc::new(Inner {
             quinn,
             dialler,
             tcp,
             config,
             local_addr,
-            prover,
+            authenticator,
             adapter,
             is_closed,
-            entrance,
-            at_entrance,
+            admission,
+            handshake_count,
         })))
     }
 
@@ -224,7 +236,7 @@ impl Endpoint {
         over: Option<TransportKind>,
         answered: &SetOnce<()>,
     ) -> Result<Link, DialError> {
-        if self.0.prover.endpoint_closed.get().is_some() {
+        if self.0.authenticator.endpoint_closed.get().is_some() {
             return Err(DialError::Closed);
         }
         // Boxed because callers hold many of these futures, and most of them are waiting.
@@ -237,38 +249,39 @@ impl Endpoint {
     /// Cancellation safe: handshakes in flight continue in the next call. If several callers wait at once,
     /// one at a time drives the handshakes, and each link goes to exactly one caller.
     pub async fn accept(&self) -> Option<Link> {
-        let mut entrance = self.0.entrance.lock().await;
-        let entrance = &mut *entrance;
+        let mut admission = self.0.admission.lock().await;
+        let admission = &mut *admission;
         let EndpointConfig { half_open_max, turn_timeout, .. } = self.0.config;
         loop {
             if self.is_closing() {
-                entrance.clear_waiting();
+                admission.clear_waiting();
             }
-            entrance.fill(half_open_max, &self.0.prover, self.0.tcp.as_ref());
-            self.0.at_entrance.store(entrance.len(), Ordering::Relaxed);
-            let crowded_out = entrance.crowded_out(half_open_max);
-            let late = [entrance.over_quic.late(turn_timeout), entrance.over_tcp.late(turn_timeout)];
-            let Entrance { inside, over_quic, over_tcp } = entrance;
+            admission.fill(half_open_max, &self.0.authenticator, self.0.tcp.as_ref());
+            self.0.handshake_count.store(admission.len(), Ordering::Relaxed);
+            let eviction = admission.next_eviction(half_open_max);
+            let expiries =
+                [admission.over_quic.next_expiry(turn_timeout), admission.over_tcp.next_expiry(turn_timeout)];
+            let Admission { running, over_quic, over_tcp } = admission;
             tokio::select! {
                 biased;
-                outcome = inside.next() => {
+                outcome = running.next() => {
                     if outcome.is_some() {
                         return outcome;
                     }
                 }
-                source = at(late[0]) => over_quic.pop(source).into_iter().for_each(send_away),
-                source = at(late[1]) => drop(over_tcp.pop(source)),
-                source = at(crowded_out) => inside.give_up_oldest(source),
+                source = wait_for_deadline(expiries[0]) => over_quic.pop(source).into_iter().for_each(refuse_busy),
+                source = wait_for_deadline(expiries[1]) => drop(over_tcp.pop(source)),
+                source = wait_for_deadline(eviction) => running.abort_oldest(source),
                 incoming = self.0.quinn.accept() => match incoming {
                     Some(incoming) => {
-                        if let Some(incoming) = self.consider(incoming, inside.len()) {
+                        if let Some(incoming) = self.screen(incoming, running.len()) {
                             let source = incoming.remote_address().into();
-                            over_quic.push(source, incoming).into_iter().for_each(send_away);
+                            over_quic.push(source, incoming).into_iter().for_each(refuse_busy);
                         }
                     }
                     None => {
-                        entrance.clear_waiting();
-                        entrance.inside.clear();
+                        admission.clear_waiting();
+                        admission.running.clear();
                         return None;
                     }
                 },
@@ -284,12 +297,12 @@ impl Endpoint {
 
     /// Returns whether the endpoint has begun to close, in which case it takes no new links.
     fn is_closing(&self) -> bool {
-        self.0.prover.endpoint_closed.get().is_some()
+        self.0.authenticator.endpoint_closed.get().is_some()
     }
 
     /// Screens an incoming QUIC connection. Refuses it if the endpoint is closing, and requires address
     /// validation if many handshakes are running. Otherwise returns it.
-    fn consider(&self, incoming: Incoming, half_open: usize) -> Option<Incoming> {
+    fn screen(&self, incoming: Incoming, half_open: usize) -> Option<Incoming> {
         if self.is_closing() {
             incoming.refuse();
             return None;
@@ -310,7 +323,7 @@ impl Endpoint {
 
     #[cfg(test)]
     pub(crate) fn evidence(&self) -> &Arc<crate::evidence::Evidence> {
-        &self.0.prover.evidence
+        &self.0.authenticator.evidence
     }
 
     /// Returns the address that the socket is bound to.
@@ -322,7 +335,7 @@ impl Endpoint {
     /// Returns the number of incoming handshakes that are running or queued.
     #[must_use]
     pub fn handshakes(&self) -> usize {
-        self.0.at_entrance.load(Ordering::Relaxed)
+        self.0.handshake_count.load(Ordering::Relaxed)
     }
 
     /// Returns the table of peers' host names, to be filled by the code that resolves them. WebSocket
@@ -335,13 +348,13 @@ impl Endpoint {
     /// Returns the identity that this node presents to its peers.
     #[must_use]
     pub fn local_node(&self) -> &LocalNode {
-        &self.0.prover.local
+        &self.0.authenticator.local
     }
 
     /// Returns the wire versions that this node advertises.
     #[must_use]
     pub fn wire_range(&self) -> WireRange {
-        self.0.prover.wire
+        self.0.authenticator.wire
     }
 }
 

@@ -26,15 +26,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_host_has_one_source_whatever_address_it_takes() {
-        let is_one = |a: &str, b: &str| {
+    fn addresses_of_one_host_share_a_source() {
+        let same_source = |a: &str, b: &str| {
             let [a, b] = [a, b].map(|address| Source::from(address.parse::<SocketAddr>().unwrap()));
             a == b
         };
-        assert!(is_one("10.0.0.1:1", "10.0.0.1:2") && !is_one("10.0.0.1:1", "10.0.0.2:1"));
-        assert!(is_one("[2001:db8:1:2::1]:1", "[2001:db8:1:2:ffff::9]:2"));
-        assert!(!is_one("[2001:db8:1:2::1]:1", "[2001:db8:1:3::1]:1"));
-        assert!(is_one("[::ffff:10.0.0.1]:1", "10.0.0.1:1"));
-        assert!(!is_one("[fe80::1]:1", "[fe80::2]:1"), "link-local addresses are separate sources");
+        assert!(same_source("10.0.0.1:1", "10.0.0.1:2") && !same_source("10.0.0.1:1", "10.0.0.2:1"));
+        assert!(same_source("[2001:db8:1:2::1]:1", "[2001:db8:1:2:ffff::9]:2"));
+        assert!(!same_source("[2001:db8:1:2::1]:1", "[2001:db8:1:3::1]:1"));
+        assert!(same_source("[::ffff:10.0.0.1]:1", "10.0.0.1:1"));
+        assert!(!same_source("[fe80::1]:1", "[fe80::2]:1"), "link-local addresses are separate sources");
     }
 }

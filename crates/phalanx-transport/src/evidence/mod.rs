@@ -9,8 +9,8 @@
 //! A dial to a closed port fails on the same hints, but only after the second one. The first may be forged or
 //! may concern an earlier process on that port.
 
+pub(crate) mod idle;
 mod probe;
-pub(crate) mod quiet;
 mod table;
 
 use std::net::SocketAddr;
@@ -28,28 +28,28 @@ use table::{Key, Table};
 
 /// The minimum time between two hints that fail a dial. An initial packet and its retransmission are 300 ms
 /// apart, whereas a forged burst or a duplicate reply arrives faster.
-const HINTS_APART: Duration = Duration::from_millis(100);
+const HINT_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// Tracks an endpoint's links and dials, and reacts to ICMP messages that report a peer's port as closed.
 #[derive(Debug, Default)]
 pub(crate) struct Evidence {
-    table: Mutex<Table<Weak<QuicCarrier>, watch::Sender<Word>>>,
+    table: Mutex<Table<Weak<QuicCarrier>, watch::Sender<DialStatus>>>,
     /// The number of dials being watched. While it is zero, incoming packets skip the table lock.
     dials: AtomicUsize,
 }
 
 /// The latest network feedback about a dialled address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Word {
+enum DialStatus {
     /// The host reported that the port is closed. This is also the initial value.
-    Nobody,
+    Unreachable,
     /// A packet has arrived from the address.
-    Answer,
+    Answered,
 }
 
 impl Evidence {
     /// Locks the table. Poisoning is ignored because no code that holds the lock can panic during an update.
-    fn table(&self) -> MutexGuard<'_, Table<Weak<QuicCarrier>, watch::Sender<Word>>> {
+    fn table(&self) -> MutexGuard<'_, Table<Weak<QuicCarrier>, watch::Sender<DialStatus>>> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -71,17 +71,19 @@ impl Evidence {
 
     /// Watches a dial to `address` for hints and answers until the returned value is dropped.
     pub(crate) fn watch_dial(self: &Arc<Self>, address: SocketAddr) -> DialWatch {
-        let (sender, words) = watch::channel(Word::Nobody);
+        let (sender, status) = watch::channel(DialStatus::Unreachable);
         self.dials.fetch_add(1, Ordering::Relaxed);
         let key = self.table().add_dial(canonical(address), sender);
-        DialWatch { evidence: self.clone(), key, words }
+        DialWatch { evidence: self.clone(), key, status }
     }
 
     /// Notifies the dials to `address` that a packet has arrived from there.
-    pub(crate) fn heard_from(&self, address: SocketAddr) {
+    pub(crate) fn packet_received(&self, address: SocketAddr) {
         if self.dials.load(Ordering::Relaxed) > 0 {
             for dial in self.table().dials(canonical(address)) {
-                dial.send_if_modified(|word| std::mem::replace(word, Word::Answer) != Word::Answer);
+                dial.send_if_modified(|status| {
+                    std::mem::replace(status, DialStatus::Answered) != DialStatus::Answered
+                });
             }
         }
     }
@@ -92,25 +94,26 @@ impl Evidence {
         let (hinted, probed) = {
             let mut table = self.table();
             for dial in table.dials(address) {
-                dial.send_replace(Word::Nobody);
+                dial.send_replace(DialStatus::Unreachable);
             }
             let hinted: Vec<_> = table.links_to(address).filter_map(Weak::upgrade).collect();
             (hinted, table.handle_hint(Instant::now(), address))
         };
-        hinted.iter().for_each(|link| link.note_hint());
+        hinted.iter().for_each(|link| link.record_hint());
         for (key, link) in probed {
             tracing::debug!(remote = %address, "the peer's host reports that no process listens on its port; pinging the peer");
-            tokio::spawn(run(self.clone(), key, link));
+            tokio::spawn(run_probe(self.clone(), key, link));
         }
     }
 }
 
 /// Probes one link until the peer answers or is declared dead. Stops early if the link is closed or dropped,
 /// or if the peer has moved to an address that the hint does not concern.
-async fn run(evidence: Arc<Evidence>, key: Key, link: Weak<QuicCarrier>) {
+async fn run_probe(evidence: Arc<Evidence>, key: Key, link: Weak<QuicCarrier>) {
     let mut probe = None;
-    let is_meant = |carrier: &Arc<QuicCarrier>| carrier.close_reason().is_none() && carrier.remote() == key.0;
-    while let Some(carrier) = link.upgrade().filter(is_meant) {
+    let is_affected =
+        |carrier: &Arc<QuicCarrier>| carrier.close_reason().is_none() && carrier.remote() == key.0;
+    while let Some(carrier) = link.upgrade().filter(is_affected) {
         let (now, acknowledged) = (Instant::now(), carrier.acknowledged());
         let probe = probe.get_or_insert_with(|| Probe::new(now, carrier.round_trip(), acknowledged));
         match probe.poll(now, acknowledged) {
@@ -135,22 +138,22 @@ async fn run(evidence: Arc<Evidence>, key: Key, link: Weak<QuicCarrier>) {
 pub(crate) struct DialWatch {
     evidence: Arc<Evidence>,
     key: Key,
-    words: watch::Receiver<Word>,
+    status: watch::Receiver<DialStatus>,
 }
 
 impl DialWatch {
     /// Completes when two hints have arrived at least [`HINT_INTERVAL_MIN`] apart. Until then, calls
     /// `on_answer` when the peer answers. Must be awaited to completion.
-    pub(crate) async fn unreachable(&mut self, is_answered: impl Fn()) {
+    pub(crate) async fn unreachable(&mut self, on_answer: impl Fn()) {
         let mut first = None;
         // Fails only if the sender is dropped, and the table holds it for as long as this watch exists.
-        while self.words.changed().await.is_ok() {
-            if *self.words.borrow_and_update() == Word::Answer {
-                is_answered();
+        while self.status.changed().await.is_ok() {
+            if *self.status.borrow_and_update() == DialStatus::Answered {
+                on_answer();
                 continue;
             }
             let now = Instant::now();
-            if now - *first.get_or_insert(now) >= HINTS_APART {
+            if now - *first.get_or_insert(now) >= HINT_INTERVAL_MIN {
                 return;
             }
         }

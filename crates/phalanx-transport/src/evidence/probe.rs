@@ -72,8 +72,8 @@ mod tests {
     /// Runs a probe against a peer that acknowledges ping number `answers`. Returns the result, the number of
     /// pings and the elapsed time.
     async fn run(round_trip: Duration, answers: Option<u8>) -> (Step, u8, Duration) {
-        let began = Instant::now();
-        let (mut now, mut pings, mut acknowledged) = (began, 0, 7);
+        let start = Instant::now();
+        let (mut now, mut pings, mut acknowledged) = (start, 0, 7);
         let mut probe = Probe::new(now, round_trip, acknowledged);
         loop {
             match probe.poll(now, acknowledged) {
@@ -85,13 +85,13 @@ mod tests {
                     assert!(until > now, "no busy loop");
                     now = until;
                 }
-                verdict => return (verdict, pings, now - began),
+                verdict => return (verdict, pings, now - start),
             }
         }
     }
 
     #[tokio::test]
-    async fn silence_is_soon_a_verdict_on_a_lan() {
+    async fn unresponsive_peer_is_detected_quickly_on_a_lan() {
         let (verdict, pings, took) = run(Duration::from_micros(200), None).await;
         assert_eq!((verdict, pings), (Step::Gone, PINGS));
         assert!(took <= Duration::from_millis(350), "{took:?}");

@@ -12,10 +12,10 @@ use tokio::time::Instant;
 const PROBES_MAX: usize = 256;
 /// How long ICMP hints about a link are ignored after its peer has answered, so that forged hints cannot
 /// cause endless pings.
-pub(super) const QUIET_TIME: Duration = Duration::from_secs(1);
+pub(super) const COOLDOWN: Duration = Duration::from_secs(1);
 /// How long dials to a peer fail immediately after it was found dead. This covers the time a node needs to
 /// find another peer. A restarted peer takes longer than this to come up, or dials this node itself.
-pub(super) const GONE_KEPT: Duration = Duration::from_secs(2);
+pub(super) const GONE_TTL: Duration = Duration::from_secs(2);
 /// The maximum number of dead peers remembered. Each peer beyond that only costs a failed dial.
 const GONE_MAX: usize = 1_024;
 /// The minimum number of entries at which the table is swept for dropped links.
@@ -47,7 +47,7 @@ struct Suspect<L> {
 enum Suspicion {
     Trusted,
     Probed,
-    QuietUntil(Instant),
+    CooldownUntil(Instant),
 }
 
 impl Suspicion {
@@ -55,7 +55,7 @@ impl Suspicion {
         match self {
             Self::Trusted => true,
             Self::Probed => false,
-            Self::QuietUntil(until) => now >= until,
+            Self::CooldownUntil(until) => now >= until,
         }
     }
 }
@@ -75,9 +75,9 @@ impl<L: Clone, D> Table<L, D> {
 
     /// Adds a link. If the table has grown large, first removes the links for which `is_alive` returns
     /// `false`.
-    pub(super) fn add_link(&mut self, address: SocketAddr, link: L, is_there: impl Fn(&L) -> bool) {
+    pub(super) fn add_link(&mut self, address: SocketAddr, link: L, is_alive: impl Fn(&L) -> bool) {
         if self.links.len() >= self.sweep_at {
-            self.links.retain(|_, suspect| is_there(&suspect.link));
+            self.links.retain(|_, suspect| is_alive(&suspect.link));
             self.sweep_at = (2 * self.links.len()).max(SWEEP_MIN);
         }
         self.gone.remove(&address);
@@ -127,7 +127,7 @@ impl<L: Clone, D> Table<L, D> {
     pub(super) fn handle_gone(&mut self, now: Instant, address: SocketAddr) {
         self.gone.retain(|_, until| now < *until);
         if self.gone.len() < GONE_MAX {
-            self.gone.insert(address, now + GONE_KEPT);
+            self.gone.insert(address, now + GONE_TTL);
         }
     }
 
@@ -140,7 +140,7 @@ impl<L: Clone, D> Table<L, D> {
     pub(super) fn handle_verdict(&mut self, now: Instant, key: Key) {
         self.probes = self.probes.saturating_sub(1);
         if let Some(suspect) = self.links.get_mut(&key) {
-            suspect.suspicion = Suspicion::QuietUntil(now + QUIET_TIME);
+            suspect.suspicion = Suspicion::CooldownUntil(now + COOLDOWN);
         }
     }
 }
@@ -184,21 +184,21 @@ mod tests {
         /// A hint probes only links to its address, never one that is already being probed, and never one in
         /// its cooldown.
         #[test]
-        fn hints_are_for_the_right_link_and_rare(steps in proptest::collection::vec(step(), 0..200)) {
+        fn hints_probe_only_matching_links_outside_cooldown(steps in proptest::collection::vec(step(), 0..200)) {
             let mut now = Instant::now();
             let mut table: Table<usize, ()> = Table::default();
-            let (mut homes, mut probed, mut ended) = (Vec::new(), Vec::new(), Vec::new());
+            let (mut addresses, mut probed, mut ended) = (Vec::new(), Vec::new(), Vec::new());
             for step in steps {
                 match step {
                     Step::Link(n) => {
-                        table.add_link(address(n), homes.len(), |_| true);
-                        homes.push(address(n));
+                        table.add_link(address(n), addresses.len(), |_| true);
+                        addresses.push(address(n));
                         ended.push(None);
                     }
                     Step::Hint(n) => {
                         for (key, link) in table.handle_hint(now, address(n)) {
-                            prop_assert_eq!(homes[link], address(n));
-                            prop_assert!(ended[link].is_none_or(|at| now >= at + QUIET_TIME));
+                            prop_assert_eq!(addresses[link], address(n));
+                            prop_assert!(ended[link].is_none_or(|at| now >= at + COOLDOWN));
                             probed.push((key, link));
                         }
                     }
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn probes_are_bounded_and_their_places_come_back() {
+    fn concurrent_probes_are_limited_and_slots_are_reused() {
         let (now, mut table) = (Instant::now(), Table::<usize, ()>::default());
         for link in 0..PROBES_MAX + 50 {
             table.add_link(address(1), link, |_| true);
@@ -232,14 +232,14 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_peer_is_dead_for_a_moment_or_until_somebody_comes_from_there() {
+    fn dead_peer_entry_expires_or_is_cleared_by_a_new_link() {
         let (now, mut table) = (Instant::now(), Table::<usize, ()>::default());
         for n in [1, 2] {
             table.handle_gone(now, address(n));
         }
         table.add_link(address(2), 0, |_| true);
         assert_eq!([1, 2, 3].map(|n| table.is_gone(now, address(n))), [true, false, false]);
-        assert!(!table.is_gone(now + GONE_KEPT, address(1)));
+        assert!(!table.is_gone(now + GONE_TTL, address(1)));
         for port in 0..2 * GONE_MAX as u16 {
             table.handle_gone(now, SocketAddr::from(([10, 0, 0, 3], port)));
         }
@@ -247,10 +247,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_gone_leaves_the_table() {
+    fn dropped_links_are_swept() {
         let mut table = Table::<usize, ()>::default();
         for link in 0..10 * SWEEP_MIN {
-            table.add_link(address(1), link, |there| there + 3 > link);
+            table.add_link(address(1), link, |existing| existing + 3 > link);
         }
         assert!(table.lengths().0 <= SWEEP_MIN + 3);
     }

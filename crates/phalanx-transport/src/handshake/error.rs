@@ -193,10 +193,10 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn the_peer_learns_the_same_error() {
+    fn peer_decodes_the_matching_error() {
         let (ours, theirs) = (hello("media", "a", Role::Worker), hello("video", "b", Role::Control));
         let range = WireRange { min: 3, max: 4 };
-        for (seen, told) in [
+        for (seen, decoded) in [
             (HandshakeError::Malformed { expected: Step::Hello }, HandshakeError::CalledInvalid),
             (
                 HandshakeError::Version { ours: range, theirs: ours.wire },
@@ -217,7 +217,7 @@ mod tests {
         ] {
             let (code, detail) = seen.encode();
             assert!((HANDSHAKE_CODE_FIRST..HANDSHAKE_CODE_LAST).contains(&code.into()));
-            assert_eq!(HandshakeError::decode(code.into(), &detail, &ours), Some(told));
+            assert_eq!(HandshakeError::decode(code.into(), &detail, &ours), Some(decoded));
         }
         let (code, detail) = HandshakeError::Refused(Refusal::Busy).encode();
         assert_eq!(
@@ -229,15 +229,15 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_close_is_read_without_panic(code: u64, detail: Vec<u8>) {
+        fn decoding_arbitrary_close_does_not_panic(code: u64, detail: Vec<u8>) {
             let _ = HandshakeError::decode(code, &detail, &hello("media", "a", Role::Worker));
         }
 
         #[test]
-        fn the_highest_common_version_is_taken(a in 0_u16..6, b in 0_u16..6, c in 0_u16..6, d in 0_u16..6) {
+        fn highest_common_version_is_chosen(a in 0_u16..6, b in 0_u16..6, c in 0_u16..6, d in 0_u16..6) {
             let (ours, theirs) = (WireRange { min: a, max: b }, WireRange { min: c, max: d });
-            let spoken = |range: WireRange, v| (range.min..=range.max).contains(&v);
-            let expected = (0..6).rev().find(|v| spoken(ours, *v) && spoken(theirs, *v));
+            let supports = |range: WireRange, v| (range.min..=range.max).contains(&v);
+            let expected = (0..6).rev().find(|v| supports(ours, *v) && supports(theirs, *v));
             prop_assert_eq!(ours.common(theirs), expected);
             prop_assert_eq!(theirs.common(ours), expected);
         }

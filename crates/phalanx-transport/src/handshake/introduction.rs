@@ -9,11 +9,11 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use phalanx_base::Generation;
 
 use crate::canonical::canonical;
-use crate::trust::SignedPassport;
+use crate::trust::SignedCertificate;
 
 /// The tag that announces certificate support. The entry is empty, or holds the node's certificate (about 200
 /// bytes).
-const PASSPORT: u8 = 1;
+const CERTIFICATE: u8 = 1;
 const PREVIOUS: u8 = 2;
 const SEEN_AT: u8 = 3;
 
@@ -42,59 +42,59 @@ impl Introduction {
     }
 
     /// Appends the entries of this introduction to the encoded `hello`.
-    pub(super) fn write(&self, passport: Option<&SignedPassport>, hello: &mut Vec<u8>) {
+    pub(super) fn write(&self, certificate: Option<&SignedCertificate>, hello: &mut Vec<u8>) {
         if self.knows_passports {
-            put(hello, PASSPORT, passport.map_or(&[], SignedPassport::as_bytes));
+            write_entry(hello, CERTIFICATE, certificate.map_or(&[], SignedCertificate::as_bytes));
         }
         if let Some(previous) = self.previous {
-            put(hello, PREVIOUS, &previous.as_u64().to_le_bytes());
+            write_entry(hello, PREVIOUS, &previous.as_u64().to_le_bytes());
         }
         if let Some(seen_at) = self.seen_at.map(canonical) {
             let port = seen_at.port().to_le_bytes();
             match seen_at.ip() {
-                IpAddr::V4(ip) => put(hello, SEEN_AT, &[&ip.octets()[..], &port].concat()),
-                IpAddr::V6(ip) => put(hello, SEEN_AT, &[&ip.octets()[..], &port].concat()),
+                IpAddr::V4(ip) => write_entry(hello, SEEN_AT, &[&ip.octets()[..], &port].concat()),
+                IpAddr::V6(ip) => write_entry(hello, SEEN_AT, &[&ip.octets()[..], &port].concat()),
             }
         }
     }
 
     /// Parses the entries that follow the fixed fields of a hello, and extracts the certificate without
     /// verifying it. If a tag is repeated, the first entry wins.
-    pub(super) fn read(mut entries: &[u8]) -> (Self, Option<SignedPassport>) {
-        let (mut read, mut passport) = (Self::default(), None);
-        while let Some((tag, content, rest)) = take(entries) {
+    pub(super) fn read(mut entries: &[u8]) -> (Self, Option<SignedCertificate>) {
+        let (mut read, mut certificate) = (Self::default(), None);
+        while let Some((tag, content, rest)) = split_entry(entries) {
             match tag {
-                PASSPORT if !read.knows_passports => {
+                CERTIFICATE if !read.knows_passports => {
                     read.knows_passports = true;
-                    passport = Some(content).filter(|content| !content.is_empty());
+                    certificate = Some(content).filter(|content| !content.is_empty());
                 }
-                PREVIOUS => read.previous = read.previous.or_else(|| previous(content)),
-                SEEN_AT => read.seen_at = read.seen_at.or_else(|| seen_at(content)),
+                PREVIOUS => read.previous = read.previous.or_else(|| parse_previous(content)),
+                SEEN_AT => read.seen_at = read.seen_at.or_else(|| parse_seen_at(content)),
                 _ => {}
             }
             entries = rest;
         }
-        (read, passport.and_then(SignedPassport::from_bytes))
+        (read, certificate.and_then(SignedCertificate::from_bytes))
     }
 }
 
-fn put(hello: &mut Vec<u8>, tag: u8, content: &[u8]) {
+fn write_entry(hello: &mut Vec<u8>, tag: u8, content: &[u8]) {
     hello.push(tag);
     hello.extend((content.len() as u16).to_le_bytes());
     hello.extend(content);
 }
 
-fn take(entries: &[u8]) -> Option<(u8, &[u8], &[u8])> {
+fn split_entry(entries: &[u8]) -> Option<(u8, &[u8], &[u8])> {
     let (&[tag, low, high], rest) = entries.split_first_chunk()?;
     let (content, rest) = rest.split_at_checked(u16::from_le_bytes([low, high]).into())?;
     Some((tag, content, rest))
 }
 
-fn previous(content: &[u8]) -> Option<Generation> {
+fn parse_previous(content: &[u8]) -> Option<Generation> {
     content.try_into().ok().map(u64::from_le_bytes).map(Generation::from_u64)
 }
 
-fn seen_at(content: &[u8]) -> Option<SocketAddr> {
+fn parse_seen_at(content: &[u8]) -> Option<SocketAddr> {
     let (ip, port) = content.split_last_chunk()?;
     let ip = match ip.len() {
         4 => <[u8; 4]>::try_from(ip).ok()?.into(),
@@ -124,47 +124,47 @@ mod tests {
     fn the_wire_format_is_pinned() {
         let previous = Some(Generation::from_u64(0x0102_0304_0506_0708));
         let seen_at = |text: &str| Some(text.parse().unwrap());
-        let silent = Introduction::default();
-        let both = Introduction { previous, seen_at: seen_at("10.0.0.9:4433"), ..silent };
+        let empty = Introduction::default();
+        let both = Introduction { previous, seen_at: seen_at("10.0.0.9:4433"), ..empty };
         let expected = [&[2, 8, 0, 8, 7, 6, 5, 4, 3, 2, 1][..], &[3, 6, 0, 10, 0, 0, 9, 0x51, 0x11]].concat();
         assert_eq!(written(&both), expected);
         assert_eq!(read(&expected), both);
-        let v6 = Introduction { seen_at: seen_at("[fd00::7]:1"), ..silent };
+        let v6 = Introduction { seen_at: seen_at("[fd00::7]:1"), ..empty };
         let expected = [&[3, 18, 0, 0xfd][..], &[0; 14], &[7, 1, 0]].concat();
         assert_eq!(written(&v6), expected);
         assert_eq!(read(&expected), v6);
-        let mapped = Introduction { seen_at: seen_at("[::ffff:10.0.0.9]:4433"), ..silent };
+        let mapped = Introduction { seen_at: seen_at("[::ffff:10.0.0.9]:4433"), ..empty };
         assert_eq!(read(&written(&mapped)).seen_at, both.seen_at);
-        assert!(written(&silent).is_empty());
-        let knowing = Introduction { knows_passports: true, ..both };
-        assert_eq!(written(&knowing), [&[1, 0, 0][..], &written(&both)].concat());
+        assert!(written(&empty).is_empty());
+        let with_support = Introduction { knows_passports: true, ..both };
+        assert_eq!(written(&with_support), [&[1, 0, 0][..], &written(&both)].concat());
     }
 
     #[test]
-    fn a_passport_is_taken_out_as_it_is() {
-        let passport = SignedPassport::from_bytes(&[9; 300]).unwrap();
+    fn certificate_is_extracted_unverified() {
+        let certificate = SignedCertificate::from_bytes(&[9; 300]).unwrap();
         let previous = Some(Generation::from_u64(7));
         let introduction = Introduction { previous, knows_passports: true, seen_at: None };
         let mut bytes = Vec::new();
-        introduction.write(Some(&passport), &mut bytes);
+        introduction.write(Some(&certificate), &mut bytes);
         assert_eq!(bytes[..4], [1, 44, 1, 9]);
-        assert_eq!(Introduction::read(&bytes), (introduction, Some(passport)));
+        assert_eq!(Introduction::read(&bytes), (introduction, Some(certificate)));
         let mut twice = written(&introduction);
         twice.extend(&bytes);
         assert_eq!(Introduction::read(&twice), (introduction, None), "the first entry wins");
-        let mut endless = Vec::new();
-        put(&mut endless, PASSPORT, &[9; 3_000]);
-        assert_eq!(Introduction::read(&endless).1, None);
+        let mut oversized = Vec::new();
+        write_entry(&mut oversized, CERTIFICATE, &[9; 3_000]);
+        assert_eq!(Introduction::read(&oversized).1, None);
     }
 
     #[test]
-    fn what_is_not_understood_is_skipped_or_ends_the_reading() {
+    fn unknown_entries_are_skipped_and_truncated_entries_end_parsing() {
         let previous = Some(Generation::from_u64(7));
         let known = written(&Introduction { previous, ..Introduction::default() });
-        let mut passport = Vec::new();
-        put(&mut passport, PASSPORT, &[9; 300]);
-        let read = |parts: &[&[u8]]| read(&parts.concat()).previous;
-        assert_eq!(read(&[&passport, &known]), previous);
+        let mut certificate = Vec::new();
+        write_entry(&mut certificate, CERTIFICATE, &[9; 300]);
+        let read = |pieces: &[&[u8]]| read(&pieces.concat()).previous;
+        assert_eq!(read(&[&certificate, &known]), previous);
         assert_eq!(
             read(&[&[PREVIOUS, 1, 0, 7], &known]),
             previous,
@@ -177,11 +177,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_read_and_what_is_read_is_written_alike(bytes: Vec<u8>) {
-            let (read, passport) = Introduction::read(&bytes);
+        fn parsed_introduction_round_trips(bytes: Vec<u8>) {
+            let (read, certificate) = Introduction::read(&bytes);
             let mut written = Vec::new();
-            read.write(passport.as_ref(), &mut written);
-            prop_assert_eq!(Introduction::read(&written), (read, passport));
+            read.write(certificate.as_ref(), &mut written);
+            prop_assert_eq!(Introduction::read(&written), (read, certificate));
         }
     }
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::error::{HandshakeError, Refusal, Step, WireRange};
 use super::introduction::Introduction;
-use crate::trust::{LocalNode, SIGNATURE_BYTES, SignedPassport, check_name};
+use crate::trust::{LocalNode, SIGNATURE_BYTES, SignedCertificate, check_name};
 
 /// The maximum length of a handshake message. This bounds the memory that an unauthenticated peer can make
 /// this node hold.
@@ -35,7 +35,7 @@ pub(crate) struct Hello {
     pub(crate) introduction: Introduction,
     /// The sender's certificate, unverified until its proof arrives.
     #[serde(skip)]
-    pub(crate) passport: Option<SignedPassport>,
+    pub(crate) certificate: Option<SignedCertificate>,
 }
 
 impl Hello {
@@ -48,7 +48,7 @@ impl Hello {
             role: local.role,
             nonce,
             introduction: Introduction::default(),
-            passport: None,
+            certificate: None,
         }
     }
 
@@ -59,14 +59,14 @@ impl Hello {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut bytes = postcard::to_extend(self, vec![HELLO])
             .expect("postcard can always serialize the numbers and short strings of a hello");
-        self.introduction.write(self.passport.as_ref(), &mut bytes);
+        self.introduction.write(self.certificate.as_ref(), &mut bytes);
         bytes
     }
 
     fn decode(body: &[u8]) -> Option<Self> {
         let (hello, entries): (Self, _) = postcard::take_from_bytes(body).ok()?;
-        let (introduction, passport) = Introduction::read(entries);
-        check_name(&hello.cluster).is_ok().then_some(Self { introduction, passport, ..hello })
+        let (introduction, certificate) = Introduction::read(entries);
+        check_name(&hello.cluster).is_ok().then_some(Self { introduction, certificate, ..hello })
     }
 }
 
@@ -120,13 +120,13 @@ impl Message {
         match found {
             Step::Hello => Hello::decode(body).map(Self::Hello),
             Step::Proof => body.try_into().ok().map(Self::Proof),
-            Step::Verdict => exactly(body).map(Self::Verdict),
+            Step::Verdict => decode_exact(body).map(Self::Verdict),
         }
         .ok_or(malformed)
     }
 }
 
-fn exactly<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Option<T> {
+fn decode_exact<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Option<T> {
     postcard::take_from_bytes(body).ok().and_then(|(value, rest)| rest.is_empty().then_some(value))
 }
 
@@ -155,10 +155,10 @@ pub(crate) mod tests {
         assert_eq!(Message::decode(&expected, Step::Hello), Ok(Message::Hello(released.clone())));
         let introduction =
             Introduction { previous: Some(Generation::from_u64(7)), ..Introduction::default() };
-        let present = Hello { introduction, ..released };
+        let current = Hello { introduction, ..released };
         expected.extend([2, 8, 0, 7, 0, 0, 0, 0, 0, 0, 0]);
-        assert_eq!(present.encode(), expected);
-        assert_eq!(Message::decode(&expected, Step::Hello), Ok(Message::Hello(present)));
+        assert_eq!(current.encode(), expected);
+        assert_eq!(Message::decode(&expected, Step::Hello), Ok(Message::Hello(current)));
         assert_eq!(encode_proof(&[9; SIGNATURE_BYTES]), [vec![2], vec![9; SIGNATURE_BYTES]].concat());
         assert_eq!(Verdict::Admitted.encode(), [3, 0]);
         let stale = Verdict::Refused(Refusal::Stale { known: Generation::from_u64(300) });
@@ -169,7 +169,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_later_hello_may_be_longer_and_the_rest_is_exact() {
+    fn only_the_hello_may_have_trailing_bytes() {
         let hello = hello("media", "camera-7", Role::Control);
         let longer = [hello.encode(), vec![1, 2, 3]].concat();
         assert!(hello.introduction.is_empty());
@@ -183,7 +183,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn names_of_strangers_are_checked() {
+    fn invalid_cluster_name_in_hello_is_rejected() {
         let mut bad = hello("media", "camera-7", Role::Control);
         bad.cluster = "a\nb".into();
         let malformed = HandshakeError::Malformed { expected: Step::Hello };
@@ -192,7 +192,7 @@ pub(crate) mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_read_or_refused(tag in 0_u8..5, body: Vec<u8>, step in 0_usize..3) {
+        fn arbitrary_bytes_are_decoded_or_rejected(tag in 0_u8..5, body: Vec<u8>, step in 0_usize..3) {
             let expected = [Step::Hello, Step::Proof, Step::Verdict][step];
             let _ = Message::decode(&[vec![tag], body].concat(), expected);
         }

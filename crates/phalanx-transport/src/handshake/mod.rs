@@ -25,7 +25,7 @@
 mod error;
 mod introduction;
 mod message;
-mod proved;
+mod secret_id;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ pub(crate) use message::Hello;
 pub use message::{MESSAGE_BYTES_MAX, NONCE_BYTES};
 use message::{Message, Verdict, encode_proof};
 
-use crate::trust::{Credential, LocalNode, Passport, SignedPassport};
+use crate::trust::{Certificate, Credential, LocalNode, SignedCertificate};
 
 /// The number of bytes taken from the TLS exporter.
 pub const EXPORTER_BYTES: usize = 32;
@@ -95,7 +95,7 @@ enum State {
     /// The acceptor has authenticated, and the dialler is waiting for its verdict.
     AwaitVerdict { peer: Proven },
     /// The handshake has succeeded or failed. Further messages are ignored.
-    Over,
+    Finished,
 }
 
 /// The two encoded hellos, which both ends sign.
@@ -124,9 +124,9 @@ pub struct Handshake {
     /// The introduction from the peer's hello.
     introduction: Introduction,
     /// The unverified certificate from the peer's hello. It is checked when the peer's proof arrives.
-    shown: Option<SignedPassport>,
+    presented: Option<SignedCertificate>,
     /// The verified certificate with which the peer authenticated.
-    passport: Option<Arc<Passport>>,
+    certificate: Option<Arc<Certificate>>,
     state: State,
     transmits: VecDeque<Vec<u8>>,
     events: VecDeque<HandshakeEvent>,
@@ -155,9 +155,9 @@ impl Handshake {
         credential: &Credential,
         exporter: [u8; EXPORTER_BYTES],
     ) -> Self {
-        let credential = credential.of_now();
-        if let Some(passport) = credential.passport(local.role) {
-            (local.introduction.knows_passports, local.passport) = (true, Some(passport));
+        let credential = credential.snapshot();
+        if let Some(certificate) = credential.certificate(local.role) {
+            (local.introduction.knows_passports, local.certificate) = (true, Some(certificate));
         }
         let mut transmits = VecDeque::new();
         if end == End::Dialler {
@@ -170,8 +170,8 @@ impl Handshake {
             exporter,
             claimed: None,
             introduction: Introduction::default(),
-            shown: None,
-            passport: None,
+            presented: None,
+            certificate: None,
             state: State::AwaitHello,
             transmits,
             events: VecDeque::new(),
@@ -190,14 +190,14 @@ impl Handshake {
     /// Admits or refuses the dialler in response to [`HandshakeEvent::AskAdmission`]. Does nothing at any
     /// other time.
     pub fn handle_admission(&mut self, admission: Result<(), Refusal>) {
-        let (peer, transcript) = match std::mem::replace(&mut self.state, State::Over) {
+        let (peer, transcript) = match std::mem::replace(&mut self.state, State::Finished) {
             State::AwaitAdmission { peer, transcript } => (peer, transcript),
             other => {
                 self.state = other;
                 return;
             }
         };
-        if let Err(error) = self.prove(&transcript) {
+        if let Err(error) = self.send_proof(&transcript) {
             return self.fail(error);
         }
         match admission {
@@ -244,8 +244,8 @@ impl Handshake {
     /// Returns the certificate with which the peer authenticated, or `None` if the peer used the secret or
     /// has not authenticated yet. The caller must check for expiry and revocation.
     #[must_use]
-    pub fn passport(&self) -> Option<&Arc<Passport>> {
-        self.passport.as_ref()
+    pub fn passport(&self) -> Option<&Arc<Certificate>> {
+        self.certificate.as_ref()
     }
 
     /// Returns the next expected message, or `None` once the handshake has finished. While admission is
@@ -255,12 +255,12 @@ impl Handshake {
             State::AwaitHello => Some(Step::Hello),
             State::AwaitProof { .. } => Some(Step::Proof),
             State::AwaitAdmission { .. } | State::AwaitVerdict { .. } => Some(Step::Verdict),
-            State::Over => None,
+            State::Finished => None,
         }
     }
 
     fn advance(&mut self, message: Message, raw: &[u8]) -> Result<(), HandshakeError> {
-        match (std::mem::replace(&mut self.state, State::Over), message) {
+        match (std::mem::replace(&mut self.state, State::Finished), message) {
             (State::AwaitHello, Message::Hello(hello)) => self.on_hello(&hello, raw),
             (State::AwaitProof { peer, transcript }, Message::Proof(proof)) => {
                 self.on_proof(peer, transcript, &proof)
@@ -275,14 +275,14 @@ impl Handshake {
     fn on_hello(&mut self, theirs: &Hello, raw: &[u8]) -> Result<(), HandshakeError> {
         self.claimed = Some(theirs.boot());
         self.introduction = theirs.introduction;
-        self.shown.clone_from(&theirs.passport);
-        let wire = self.judge(theirs)?;
+        self.presented.clone_from(&theirs.certificate);
+        let wire = self.negotiate(theirs)?;
         let peer = Proven { boot: theirs.boot(), role: theirs.role, wire };
         let ours = self.local.encode();
         let transcript = match self.end {
             End::Dialler => {
                 let transcript = Transcript { dialler: ours, acceptor: raw.to_vec() };
-                self.prove(&transcript)?;
+                self.send_proof(&transcript)?;
                 transcript
             }
             End::Acceptor => {
@@ -296,7 +296,7 @@ impl Handshake {
 
     /// Checks that the two hellos are compatible, and returns the negotiated wire version. Both ends reach
     /// the same result.
-    fn judge(&self, theirs: &Hello) -> Result<u16, HandshakeError> {
+    fn negotiate(&self, theirs: &Hello) -> Result<u16, HandshakeError> {
         let ours = &self.local;
         let Some(wire) = ours.wire.common(theirs.wire) else {
             return Err(HandshakeError::Version { ours: ours.wire, theirs: theirs.wire });
@@ -314,7 +314,7 @@ impl Handshake {
                 return Err(HandshakeError::NoControl);
             }
         }
-        if ours.passport.is_some() && !theirs.introduction.knows_passports {
+        if ours.certificate.is_some() && !theirs.introduction.knows_passports {
             // A peer without certificate support would check the proof against the secret and report a wrong
             // secret.
             return Err(HandshakeError::Version { ours: ours.wire, theirs: theirs.wire });
@@ -328,11 +328,11 @@ impl Handshake {
             End::Acceptor => End::Dialler,
         };
         let signed = signed_bytes(theirs, &self.exporter, &transcript);
-        let shown = self.shown.take();
+        let presented = self.presented.take();
         // From here on, use only the secret that the peer used.
-        self.credential = self.credential.used_by(&self.local.cluster, shown.as_ref(), &signed, proof);
-        if let Some(shown) = shown {
-            self.passport = Some(Arc::new(self.read_passport(&peer, &shown, &signed, proof)?));
+        self.credential = self.credential.used_by(&self.local.cluster, presented.as_ref(), &signed, proof);
+        if let Some(presented) = presented {
+            self.certificate = Some(Arc::new(self.verify_certificate(&peer, &presented, &signed, proof)?));
         } else if !self.credential.verify(peer.role, &signed, proof) {
             // A peer that signs with the other role's key has a credential of this cluster, but for the wrong
             // role.
@@ -354,19 +354,19 @@ impl Handshake {
 
     /// Verifies the certificate that a peer presents. It must belong to this cluster and match the hello, and
     /// its holder must have signed this handshake.
-    fn read_passport(
+    fn verify_certificate(
         &self,
         peer: &Proven,
-        shown: &SignedPassport,
+        presented: &SignedCertificate,
         signed: &[u8],
         proof: &[u8],
-    ) -> Result<Passport, HandshakeError> {
-        let passport = self.credential.read_passport(&self.local.cluster, shown);
-        let passport = passport.map_err(|_| HandshakeError::WrongSecret)?;
-        if (passport.role, &passport.name) != (peer.role, &peer.boot.node) {
+    ) -> Result<Certificate, HandshakeError> {
+        let certificate = self.credential.read_passport(&self.local.cluster, presented);
+        let certificate = certificate.map_err(|_| HandshakeError::WrongSecret)?;
+        if (certificate.role, &certificate.name) != (peer.role, &peer.boot.node) {
             return Err(HandshakeError::RoleNotProven { claimed: peer.role });
         }
-        if passport.verify(signed, proof) { Ok(passport) } else { Err(HandshakeError::WrongSecret) }
+        if certificate.verify(signed, proof) { Ok(certificate) } else { Err(HandshakeError::WrongSecret) }
     }
 
     fn on_verdict(&mut self, peer: Proven, verdict: Verdict) -> Result<(), HandshakeError> {
@@ -381,7 +381,7 @@ impl Handshake {
         Ok(())
     }
 
-    fn prove(&mut self, transcript: &Transcript) -> Result<(), HandshakeError> {
+    fn send_proof(&mut self, transcript: &Transcript) -> Result<(), HandshakeError> {
         let (role, signed) = (self.local.role, signed_bytes(self.end, &self.exporter, transcript));
         let proof =
             self.credential.sign(role, &signed).ok_or(HandshakeError::RoleNotProven { claimed: role })?;
@@ -390,7 +390,7 @@ impl Handshake {
     }
 
     fn fail(&mut self, error: HandshakeError) {
-        self.state = State::Over;
+        self.state = State::Finished;
         self.events.push_back(HandshakeEvent::Failed(error));
     }
 }

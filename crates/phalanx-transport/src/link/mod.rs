@@ -1,9 +1,9 @@
 //! A link: an authenticated connection between two nodes, independent of its transport.
 
-mod answering;
+mod handshake_info;
+mod liveness;
 mod memory;
 mod stream;
-mod told;
 mod weak;
 
 use std::fmt;
@@ -15,17 +15,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use phalanx_base::{Boot, Lane, Role, TransportKind};
 
-use crate::annex;
+use crate::bulk;
 use crate::close::{CloseReason, LinkLost};
 use crate::handshake::Introduction;
 use crate::link_error::DatagramError;
 use crate::mux::carrier::{Halves, MuxCarrier};
 use crate::quic::carrier::{Arrival, QuicCarrier};
 use crate::traffic::StreamsMax;
+pub(crate) use handshake_info::HandshakeInfo;
 use memory::MemoryCarrier;
 pub use stream::{FrameReceiver, FrameSender};
 use stream::{RecvHalf, SendHalf};
-pub(crate) use told::Told;
 pub(crate) use weak::WeakLink;
 
 /// The node at the other end of a link.
@@ -78,7 +78,7 @@ pub struct Link(Arc<Inner>);
 struct Inner {
     id: LinkId,
     peer: Peer,
-    told: Told,
+    handshake_info: HandshakeInfo,
     carrier: Carrier,
 }
 
@@ -89,16 +89,16 @@ enum Carrier {
 }
 
 impl Link {
-    fn new(carrier: Carrier, peer: Peer, told: Told) -> Self {
-        Self(Arc::new(Inner { id: LinkId::next(), peer, told, carrier }))
+    fn new(carrier: Carrier, peer: Peer, handshake_info: HandshakeInfo) -> Self {
+        Self(Arc::new(Inner { id: LinkId::next(), peer, handshake_info, carrier }))
     }
 
-    pub(crate) fn quic(carrier: Arc<QuicCarrier>, peer: Peer, told: Told) -> Self {
-        Self::new(Carrier::Quic(carrier), peer, told)
+    pub(crate) fn quic(carrier: Arc<QuicCarrier>, peer: Peer, handshake_info: HandshakeInfo) -> Self {
+        Self::new(Carrier::Quic(carrier), peer, handshake_info)
     }
 
-    pub(crate) fn mux(carrier: Arc<MuxCarrier>, peer: Peer, told: Told) -> Self {
-        Self::new(Carrier::Mux(carrier), peer, told)
+    pub(crate) fn mux(carrier: Arc<MuxCarrier>, peer: Peer, handshake_info: HandshakeInfo) -> Self {
+        Self::new(Carrier::Mux(carrier), peer, handshake_info)
     }
 
     /// Creates both ends of an in-memory link, such as between a control node and a worker in the same
@@ -106,9 +106,10 @@ impl Link {
     /// authentication takes place, since the caller holds both ends.
     #[must_use]
     pub fn pair(a: Peer, b: Peer) -> (Link, Link) {
-        let (of_a, of_b) = MemoryCarrier::pair(StreamsMax::between(a.role, b.role));
-        let link = |carrier, peer| Self::new(Carrier::Memory(Arc::new(carrier)), peer, Told::default());
-        (link(of_a, b), link(of_b, a))
+        let (carrier_a, carrier_b) = MemoryCarrier::pair(StreamsMax::between(a.role, b.role));
+        let link =
+            |carrier, peer| Self::new(Carrier::Memory(Arc::new(carrier)), peer, HandshakeInfo::default());
+        (link(carrier_a, b), link(carrier_b, a))
     }
 
     /// Returns the node at the other end of the link.
@@ -121,7 +122,7 @@ impl Link {
     /// in-memory links.
     #[must_use]
     pub fn introduction(&self) -> &Introduction {
-        &self.0.told.introduction
+        &self.0.handshake_info.introduction
     }
 
     /// Returns the negotiated wire version. The peer understands features of this version and earlier ones
@@ -193,9 +194,9 @@ impl Link {
         Ok(match &self.0.carrier {
             Carrier::Quic(quic) => {
                 if lane == Lane::Bulk
-                    && let Some(halves) = annex::open(quic).await
+                    && let Some(halves) = bulk::open(quic).await
                 {
-                    return Ok(annex_stream(quic, halves));
+                    return Ok(bulk_stream(quic, halves));
                 }
                 quic_stream(quic, quic.open(lane).await?)
             }
@@ -216,7 +217,7 @@ impl Link {
         let (lane, (sender, receiver)) = match &self.0.carrier {
             Carrier::Quic(quic) => match quic.accept().await? {
                 Arrival::Quic(lane, send, recv) => (lane, quic_stream(quic, (send, recv))),
-                Arrival::Annex(halves) => (Lane::Bulk, annex_stream(quic, halves)),
+                Arrival::Bulk(halves) => (Lane::Bulk, bulk_stream(quic, halves)),
             },
             Carrier::Mux(mux) => {
                 let (lane, halves) = mux.accept().await?;
@@ -356,10 +357,10 @@ fn quic_stream(
     )
 }
 
-fn annex_stream(quic: &Arc<QuicCarrier>, (send, recv): Halves) -> (FrameSender, FrameReceiver) {
+fn bulk_stream(quic: &Arc<QuicCarrier>, (send, recv): Halves) -> (FrameSender, FrameReceiver) {
     (
-        FrameSender::new(SendHalf::Annex(send, quic.clone())),
-        FrameReceiver::new(RecvHalf::Annex(recv, quic.clone())),
+        FrameSender::new(SendHalf::Bulk(send, quic.clone())),
+        FrameReceiver::new(RecvHalf::Bulk(recv, quic.clone())),
     )
 }
 

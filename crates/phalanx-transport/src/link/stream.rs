@@ -14,7 +14,7 @@ use crate::link_error::StreamError;
 use crate::mux::carrier::{MuxRecv, MuxSend};
 use crate::quic::carrier::QuicCarrier;
 use crate::quic::outgoing::Outgoing;
-use crate::traffic::{FRAME_REFUSED, GIVEN_UP};
+use crate::traffic::{ABORTED, FRAME_REFUSED};
 
 /// The maximum number of chunks read from a stream at once. On QUIC, each chunk holds at most one packet of
 /// data.
@@ -23,7 +23,7 @@ const READ_CHUNKS: usize = 16;
 pub(super) enum SendHalf {
     Quic(Arc<Outgoing>, Arc<QuicCarrier>),
     /// A stream on the QUIC link's bulk connection.
-    Annex(MuxSend, Arc<QuicCarrier>),
+    Bulk(MuxSend, Arc<QuicCarrier>),
     Mux(MuxSend),
     Memory(MemorySend),
 }
@@ -39,7 +39,7 @@ impl SendHalf {
                     WriteError::ClosedStream | WriteError::ZeroRttRejected => StreamError::Finished,
                 })
             }
-            Self::Annex(send, link) => send.write(chunks).await.map_err(|error| link.annex_error(error)),
+            Self::Bulk(send, link) => send.write(chunks).await.map_err(|error| link.bulk_error(error)),
             Self::Mux(send) => send.write(chunks).await,
             Self::Memory(send) => send.write(chunks).await,
         }
@@ -54,15 +54,15 @@ impl SendHalf {
                     Err(StreamError::Finished)
                 }
             }
-            Self::Annex(send, _) | Self::Mux(send) => send.finish(),
+            Self::Bulk(send, _) | Self::Mux(send) => send.finish(),
             Self::Memory(send) => send.finish(),
         }
     }
 
     fn reset(&mut self) {
         match self {
-            Self::Quic(send, _) => send.reset(GIVEN_UP),
-            Self::Annex(send, _) | Self::Mux(send) => send.reset(),
+            Self::Quic(send, _) => send.reset(ABORTED),
+            Self::Bulk(send, _) | Self::Mux(send) => send.reset(),
             Self::Memory(send) => send.reset(),
         }
     }
@@ -170,7 +170,7 @@ impl fmt::Debug for FrameSender {
 pub(super) enum RecvHalf {
     Quic(RecvStream, Arc<QuicCarrier>),
     /// A stream on the QUIC link's bulk connection.
-    Annex(MuxRecv, Arc<QuicCarrier>),
+    Bulk(MuxRecv, Arc<QuicCarrier>),
     Mux(MuxRecv),
     Memory(MemoryRecv),
 }
@@ -193,8 +193,8 @@ impl RecvHalf {
                 chunks.into_iter().take(count).for_each(|chunk| decoder.push(chunk));
                 Ok(true)
             }
-            Self::Annex(recv, link) => {
-                recv.read(|chunk| decoder.push(chunk)).await.map_err(|error| link.annex_error(error))
+            Self::Bulk(recv, link) => {
+                recv.read(|chunk| decoder.push(chunk)).await.map_err(|error| link.bulk_error(error))
             }
             Self::Mux(recv) => recv.read(|chunk| decoder.push(chunk)).await,
             Self::Memory(recv) => match recv.read().await? {
@@ -211,7 +211,7 @@ impl RecvHalf {
         match self {
             // Fails only if the stream has already ended.
             Self::Quic(recv, _) => drop(recv.stop(code.into())),
-            Self::Annex(recv, _) | Self::Mux(recv) => recv.stop(code),
+            Self::Bulk(recv, _) | Self::Mux(recv) => recv.stop(code),
             Self::Memory(recv) => recv.stop(),
         }
     }
@@ -274,7 +274,7 @@ impl FrameReceiver {
     /// Stops reading the stream and asks the peer to stop sending.
     pub fn stop(&mut self) {
         if self.ended.is_none() {
-            self.half.stop(GIVEN_UP);
+            self.half.stop(ABORTED);
             self.ended = Some(Err(StreamError::Finished));
         }
     }

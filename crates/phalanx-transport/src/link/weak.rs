@@ -8,7 +8,7 @@ use super::{Inner, Link};
 pub(crate) struct WeakLink(Weak<Inner>);
 
 impl WeakLink {
-    pub(crate) fn is_there(&self) -> bool {
+    pub(crate) fn is_alive(&self) -> bool {
         self.0.strong_count() > 0
     }
 

@@ -11,12 +11,12 @@ use bytes::Bytes;
 use phalanx_base::{Lane, TransportKind};
 use tokio::time::{Instant, timeout};
 
-use super::pipe::{InwardEnd, Pipe, WriteRefused};
+use super::pipe::{InboundEnd, Pipe, WriteRefused};
 use super::shared::Shared;
 use super::windows::DATAGRAM_BYTES_MAX;
 use crate::close::{CloseReason, LinkLost};
 use crate::link_error::{DatagramError, StreamError};
-use crate::traffic::GIVEN_UP;
+use crate::traffic::ABORTED;
 
 /// The remote address and the transport of a connection.
 #[derive(Debug, Clone, Copy)]
@@ -48,30 +48,30 @@ impl MuxCarrier {
     }
 
     pub(crate) async fn open(self: &Arc<Self>, lane: Lane) -> Result<Halves, LinkLost> {
-        if let Some(reason) = self.shared.ending.get() {
+        if let Some(reason) = self.shared.closing.get() {
             return Err(LinkLost::ClosedHere(reason.clone()));
         }
         if let Some(lost) = self.shared.lost() {
             return Err(lost);
         }
-        let place = self.shared.unless_lost(self.shared.places.acquire()).await?;
+        let permit = self.shared.unless_lost(self.shared.stream_permits.acquire()).await?;
         // The semaphore is never closed. The driver returns the permit when the stream ends.
-        place.map_err(|_| LinkLost::ClosedHere(CloseReason::Dropped))?.forget();
+        permit.map_err(|_| LinkLost::ClosedHere(CloseReason::Dropped))?.forget();
         let pipe = Arc::new(Pipe::new(lane));
         self.shared.begin_stream();
-        self.shared.post(|mail| mail.opened.push_back(pipe.clone()));
+        self.shared.post(|mailbox| mailbox.opened.push_back(pipe.clone()));
         Ok(self.halves(&pipe))
     }
 
     pub(crate) async fn accept(self: &Arc<Self>) -> Result<(Lane, Halves), LinkLost> {
-        let (lane, halves) = self.arrival().await?;
-        halves.0.take();
+        let (lane, halves) = self.next_incoming().await?;
+        halves.0.mark_accepted();
         Ok((lane, halves))
     }
 
     /// Returns the next stream that the peer has opened. The stream counts against the peer's limit at least
     /// until [`MuxSend::mark_accepted`] is called.
-    pub(crate) async fn arrival(self: &Arc<Self>) -> Result<(Lane, Halves), LinkLost> {
+    pub(crate) async fn next_incoming(self: &Arc<Self>) -> Result<(Lane, Halves), LinkLost> {
         loop {
             // Streams that arrived before the link was lost are still accepted.
             if let Some(pipe) = self.shared.pop_arrival() {
@@ -94,7 +94,7 @@ impl MuxCarrier {
         if bytes > bytes_max {
             return Err(DatagramError::TooLarge { bytes, bytes_max });
         }
-        self.shared.post(|mail| mail.datagrams.push(datagram));
+        self.shared.post(|mailbox| mailbox.datagrams.push(datagram));
         Ok(())
     }
 
@@ -103,7 +103,7 @@ impl MuxCarrier {
             if let Some(datagram) = self.shared.pop_datagram() {
                 return Ok(datagram);
             }
-            self.shared.unless_lost(self.shared.datagram_came.notified()).await?;
+            self.shared.unless_lost(self.shared.datagram_ready.notified()).await?;
         }
     }
 
@@ -112,8 +112,8 @@ impl MuxCarrier {
     }
 
     /// Returns since when the connection has had no streams, or `None` if it has any.
-    pub(crate) fn quiet_since(&self) -> Option<Instant> {
-        self.shared.quiet_since()
+    pub(crate) fn idle_since(&self) -> Option<Instant> {
+        self.shared.idle_since()
     }
 
     pub(crate) fn remote(&self) -> SocketAddr {
@@ -127,7 +127,7 @@ impl MuxCarrier {
     /// Pings the peer. The value of [`answered`](Self::answered) grows when the reply arrives.
     pub(crate) fn ping(&self) {
         if self.shared.lost().is_none() {
-            self.shared.post(|mail| mail.ask = true);
+            self.shared.post(|mailbox| mailbox.ping = true);
         }
     }
 
@@ -141,17 +141,17 @@ impl MuxCarrier {
 
     pub(crate) fn close(&self, reason: CloseReason) {
         if self.shared.lost().is_none() {
-            let reason = self.shared.ending.get_or_init(|| reason);
+            let reason = self.shared.closing.get_or_init(|| reason);
             self.shared.set_lost(LinkLost::ClosedHere(reason.clone()));
-            self.shared.post(|mail| mail.close = Some(reason.clone()));
+            self.shared.post(|mailbox| mailbox.close = Some(reason.clone()));
         }
     }
 
     /// Finishes all streams, waits up to `limit` until the peer has received their data, and closes the link.
     /// Returns whether the flush completed. The link is also closed if the future is dropped.
     pub(crate) async fn close_flushed(&self, reason: CloseReason, limit: Duration) -> bool {
-        struct CloseAtLast<'a>(&'a MuxCarrier);
-        impl Drop for CloseAtLast<'_> {
+        struct CloseOnDrop<'a>(&'a MuxCarrier);
+        impl Drop for CloseOnDrop<'_> {
             fn drop(&mut self) {
                 // This reason is ignored, because the real one has already been recorded.
                 self.0.close(CloseReason::Dropped);
@@ -160,9 +160,9 @@ impl MuxCarrier {
         if self.shared.lost().is_some() {
             return false;
         }
-        self.shared.ending.get_or_init(|| reason);
-        let _close = CloseAtLast(self);
-        self.shared.post(|mail| mail.flush = true);
+        self.shared.closing.get_or_init(|| reason);
+        let _close = CloseOnDrop(self);
+        self.shared.post(|mailbox| mailbox.flush = true);
         let flushed = async {
             let mut flushed = self.shared.flushed.subscribe();
             flushed.wait_for(|flushed| *flushed).await.is_ok()
@@ -188,16 +188,16 @@ pub(crate) struct MuxSend {
 
 impl MuxSend {
     /// Records that the application has accepted the stream.
-    pub(crate) fn take(&self) {
-        if self.pipe.take() {
-            self.carrier.shared.note(&self.pipe);
+    pub(crate) fn mark_accepted(&self) {
+        if self.pipe.mark_accepted() {
+            self.carrier.shared.notify_driver(&self.pipe);
         }
     }
 
     /// Moves as much of `chunks` into the pipe as fits. Waits while the pipe is full. Cancellation safe.
     pub(crate) async fn write(&mut self, chunks: &mut VecDeque<Bytes>) -> Result<(), StreamError> {
         let shared = &self.carrier.shared;
-        let must_note = poll_fn(|cx| {
+        let must_notify = poll_fn(|cx| {
             let outcome = self.pipe.poll_write(cx, chunks);
             // Checked after the waker is registered, because the loss is recorded before waiting tasks are
             // woken.
@@ -210,24 +210,24 @@ impl MuxSend {
             }
         })
         .await?;
-        if must_note {
-            shared.note(&self.pipe);
+        if must_notify {
+            shared.notify_driver(&self.pipe);
         }
         Ok(())
     }
 
     pub(crate) fn finish(&mut self) -> Result<(), StreamError> {
-        self.note(self.pipe.finish()).ok_or(StreamError::Finished)
+        self.notify_driver(self.pipe.finish()).ok_or(StreamError::Finished)
     }
 
     pub(crate) fn reset(&mut self) {
         // Returns `None` only if the stream has already ended.
-        let _ = self.note(self.pipe.reset(GIVEN_UP));
+        let _ = self.notify_driver(self.pipe.reset(ABORTED));
     }
 
-    fn note(&self, must_note: Option<bool>) -> Option<()> {
-        if must_note? {
-            self.carrier.shared.note(&self.pipe);
+    fn notify_driver(&self, must_notify: Option<bool>) -> Option<()> {
+        if must_notify? {
+            self.carrier.shared.notify_driver(&self.pipe);
         }
         Some(())
     }
@@ -243,9 +243,9 @@ pub(crate) struct MuxRecv {
 impl MuxRecv {
     /// Waits for data and passes it to `sink`. Returns `false` at the end of the stream. Data that arrived
     /// before the link was lost can still be read. Cancellation safe.
-    pub(crate) async fn read(&mut self, mut take: impl FnMut(Bytes)) -> Result<bool, StreamError> {
+    pub(crate) async fn read(&mut self, mut sink: impl FnMut(Bytes)) -> Result<bool, StreamError> {
         let shared = &self.carrier.shared;
-        let (outcome, must_note) = poll_fn(|cx| match self.pipe.poll_read(cx, &mut take) {
+        let (outcome, must_notify) = poll_fn(|cx| match self.pipe.poll_read(cx, &mut sink) {
             Poll::Ready(done) => Poll::Ready(Ok(done)),
             Poll::Pending => match shared.lost() {
                 Some(lost) => Poll::Ready(Err(StreamError::Link(lost))),
@@ -253,32 +253,32 @@ impl MuxRecv {
             },
         })
         .await?;
-        if must_note {
-            shared.note(&self.pipe);
+        if must_notify {
+            shared.notify_driver(&self.pipe);
         }
         match outcome {
             Ok(bytes) => {
                 shared.lane_read(self.pipe.lane, bytes);
                 Ok(true)
             }
-            Err(InwardEnd::Finished) => Ok(false),
-            Err(InwardEnd::Reset) => Err(StreamError::Reset),
+            Err(InboundEnd::Finished) => Ok(false),
+            Err(InboundEnd::Reset) => Err(StreamError::Reset),
         }
     }
 
     pub(crate) fn stop(&mut self, code: u32) {
-        let (unread, must_note) = self.pipe.stop(code);
+        let (unread, must_notify) = self.pipe.stop(code);
         if unread > 0 {
             self.carrier.shared.lane_read(self.pipe.lane, unread);
         }
-        if must_note {
-            self.carrier.shared.note(&self.pipe);
+        if must_notify {
+            self.carrier.shared.notify_driver(&self.pipe);
         }
     }
 }
 
 impl Drop for MuxRecv {
     fn drop(&mut self) {
-        self.stop(GIVEN_UP);
+        self.stop(ABORTED);
     }
 }

@@ -16,7 +16,7 @@ use tokio::time::{Instant, Sleep, sleep_until, timeout};
 use super::carrier::{MuxCarrier, Route};
 use super::core::{Core, CoreConfig, Event};
 use super::outgoing::Outgoing;
-use super::pipe::{InwardEnd, Pipe};
+use super::pipe::{InboundEnd, Pipe};
 use super::shared::Shared;
 use crate::close::LinkLost;
 use crate::handshake::End;
@@ -32,7 +32,7 @@ const READ_BYTES_MIN: usize = 4 * 1024;
 const READ_BYTES_MAX: usize = 64 * 1024;
 /// How long a locally closed link tries to deliver its close frame, and then waits for the peer to close the
 /// connection.
-const FAREWELL_TIME: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Starts a link on an authenticated connection. The caller must run the returned future, which performs the
 /// I/O and completes shortly after the link ends.
@@ -54,7 +54,7 @@ pub(crate) fn begin<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
         incoming: BytesMut::new(),
         read_bytes: READ_BYTES_MIN,
         sleep: Box::pin(sleep_until(now)),
-        farewell_at: None,
+        close_deadline: None,
     };
     (Arc::new(MuxCarrier::new(shared, route)), driver.run())
 }
@@ -72,7 +72,7 @@ struct Driver<S> {
     read_bytes: usize,
     sleep: Pin<Box<Sleep>>,
     /// The deadline for delivering the close frame to the peer.
-    farewell_at: Option<Instant>,
+    close_deadline: Option<Instant>,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
@@ -89,7 +89,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
             }
         };
         // Times out if the peer is gone.
-        let _ = timeout(FAREWELL_TIME, until_closed).await;
+        let _ = timeout(CLOSE_TIMEOUT, until_closed).await;
     }
 
     /// Drives the link, and completes once it is closed and the close frame has been sent or cannot be.
@@ -97,21 +97,21 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
     /// millisecond on a slow core, which bounds the delay for small messages.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.shared.waker.register(cx.waker());
-        self.handle_mail();
-        let is_late = self.poll_time(cx);
+        self.handle_mailbox();
+        let timer_fired = self.poll_timer(cx);
         let has_written = self.poll_write(cx);
-        let has_read = !self.core.is_over() && self.poll_read(cx);
+        let has_read = !self.core.is_closed() && self.poll_read(cx);
         self.handle_events();
         let is_idle = !has_written && !has_read;
-        if self.core.is_over() {
-            let farewell_at = *self.farewell_at.get_or_insert_with(|| Instant::now() + FAREWELL_TIME);
-            if is_late && Instant::now() >= farewell_at {
+        if self.core.is_closed() {
+            let close_deadline = *self.close_deadline.get_or_insert_with(|| Instant::now() + CLOSE_TIMEOUT);
+            if timer_fired && Instant::now() >= close_deadline {
                 return Poll::Ready(());
             }
             if is_idle {
                 // Either everything has been sent, or the peer is not accepting data right now.
-                let is_told = self.outgoing.is_empty() && !self.must_flush;
-                return if is_told { Poll::Ready(()) } else { self.wait_for_farewell(cx, farewell_at) };
+                let is_sent = self.outgoing.is_empty() && !self.must_flush;
+                return if is_sent { Poll::Ready(()) } else { self.poll_close_deadline(cx, close_deadline) };
             }
         }
         if !is_idle {
@@ -120,30 +120,30 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
         Poll::Pending
     }
 
-    fn wait_for_farewell(&mut self, cx: &mut Context<'_>, until: Instant) -> Poll<()> {
+    fn poll_close_deadline(&mut self, cx: &mut Context<'_>, until: Instant) -> Poll<()> {
         self.sleep.as_mut().reset(until);
         self.sleep.as_mut().poll(cx)
     }
 
     /// Polls the timer and runs the core's timeouts. Returns whether the timer fired.
-    fn poll_time(&mut self, cx: &mut Context<'_>) -> bool {
-        let mut is_late = false;
+    fn poll_timer(&mut self, cx: &mut Context<'_>) -> bool {
+        let mut timer_fired = false;
         // The deadline usually only moves later, which is picked up when the timer fires.
         if let Some(at) = self.core.poll_timeout().filter(|at| *at < self.sleep.deadline()) {
             self.sleep.as_mut().reset(at);
         }
         while self.sleep.as_mut().poll(cx).is_ready() {
-            is_late = true;
+            timer_fired = true;
             self.core.handle_timeout(Instant::now());
             let Some(at) = self.core.poll_timeout() else { break };
             self.sleep.as_mut().reset(at);
         }
-        is_late
+        timer_fired
     }
 
-    fn handle_mail(&mut self) {
-        let mail = self.shared.take_mail();
-        for pipe in mail.opened {
+    fn handle_mailbox(&mut self) {
+        let mailbox = self.shared.take_mailbox();
+        for pipe in mailbox.opened {
             // The caller acquired a stream permit first, so this fails only if the link is closed, which the
             // caller learns separately.
             if let Some(id) = self.core.handle_open(pipe.lane) {
@@ -152,51 +152,51 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
                 self.pipes.insert(id, pipe);
             }
         }
-        for pipe in mail.noted {
-            self.look_into(&pipe);
+        for pipe in mailbox.changed {
+            self.apply_changes(&pipe);
         }
         for (lane, bytes) in self.shared.take_lane_read() {
             self.core.handle_lane_read(lane, bytes);
         }
-        let mut datagrams = mail.datagrams;
+        let mut datagrams = mailbox.datagrams;
         while let Some(datagram) = datagrams.pop() {
             self.core.handle_datagram(datagram);
         }
-        if mail.flush {
+        if mailbox.flush {
             let pipes: Vec<_> = self.pipes.values().cloned().collect();
             for pipe in pipes {
                 // Fails harmlessly if the stream has already ended.
                 let _ = pipe.finish();
-                self.look_into(&pipe);
+                self.apply_changes(&pipe);
             }
             self.core.handle_flush();
         }
-        if mail.ask {
-            self.core.handle_ask();
+        if mailbox.ping {
+            self.core.request_ping();
         }
-        if let Some(reason) = mail.close {
+        if let Some(reason) = mailbox.close {
             self.core.handle_close(&reason);
         }
     }
 
     /// Passes the application's changes to a stream on to the core.
-    fn look_into(&mut self, pipe: &Pipe) {
+    fn apply_changes(&mut self, pipe: &Pipe) {
         let Some(id) = pipe.id.get().copied() else { return };
-        let news = pipe.take_news();
-        if news.written > 0 {
-            self.core.handle_written(id, news.written);
+        let changes = pipe.take_changes();
+        if changes.written > 0 {
+            self.core.handle_written(id, changes.written);
         }
-        if news.is_finished {
+        if changes.is_finished {
             self.core.handle_finish(id);
         }
-        if let Some(code) = news.reset {
+        if let Some(code) = changes.reset {
             self.core.handle_reset(id, code);
         }
-        if let Some(code) = news.stop {
+        if let Some(code) = changes.stop {
             self.core.handle_stop(id, code);
         }
-        if news.read > 0 {
-            self.core.handle_read(id, news.read);
+        if changes.read > 0 {
+            self.core.handle_read(id, changes.read);
         }
     }
 
@@ -217,18 +217,20 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
                         }
                     }
                 }
-                Event::Finished { stream } => self.with(stream, |pipe| pipe.end_inward(InwardEnd::Finished)),
-                Event::Reset { stream } => self.with(stream, |pipe| pipe.end_inward(InwardEnd::Reset)),
+                Event::Finished { stream } => {
+                    self.with_pipe(stream, |pipe| pipe.end_inbound(InboundEnd::Finished))
+                }
+                Event::Reset { stream } => self.with_pipe(stream, |pipe| pipe.end_inbound(InboundEnd::Reset)),
                 Event::Stopped { stream, code } => {
                     if self.pipes.get(&stream).is_some_and(|pipe| pipe.stopped(code)) {
                         self.core.handle_reset(stream, code);
                     }
                 }
-                Event::Over { stream, is_ours } => {
+                Event::Closed { stream, is_ours } => {
                     self.pipes.remove(&stream);
                     self.shared.end_stream(Instant::now());
                     if is_ours {
-                        self.shared.places.add_permits(1);
+                        self.shared.stream_permits.add_permits(1);
                     }
                 }
                 Event::Datagram(datagram) => self.shared.push_datagram(datagram),
@@ -239,7 +241,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
                     if let Some(violation) = self.core.violation() {
                         tracing::warn!(%violation, "the peer violated the multiplexer protocol");
                     }
-                    self.lose(lost);
+                    self.mark_lost(lost);
                     self.pipes.clear();
                 }
             }
@@ -250,7 +252,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
         }
     }
 
-    fn with(&self, stream: u64, act: impl FnOnce(&Pipe)) {
+    fn with_pipe(&self, stream: u64, act: impl FnOnce(&Pipe)) {
         if let Some(pipe) = self.pipes.get(&stream) {
             act(pipe);
         }
@@ -276,7 +278,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
             if self.must_flush {
                 match io.poll_flush(cx) {
                     Poll::Ready(Ok(())) => self.must_flush = false,
-                    Poll::Ready(Err(error)) => self.broken(&error),
+                    Poll::Ready(Err(error)) => self.handle_io_error(&error),
                     Poll::Pending => {}
                 }
             }
@@ -285,13 +287,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
         let mut slices = [IoSlice::new(&[]); SLICES_MAX];
         let count = self.outgoing.slices(&mut slices);
         match io.poll_write_vectored(cx, &slices[..count]) {
-            Poll::Ready(Ok(0)) => self.broken(&io::ErrorKind::WriteZero.into()),
+            Poll::Ready(Ok(0)) => self.handle_io_error(&io::ErrorKind::WriteZero.into()),
             Poll::Ready(Ok(written)) => {
                 self.outgoing.advance(written);
                 self.must_flush = true;
                 return true;
             }
-            Poll::Ready(Err(error)) => self.broken(&error),
+            Poll::Ready(Err(error)) => self.handle_io_error(&error),
             Poll::Pending => {}
         }
         false
@@ -303,12 +305,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
         if self.incoming.capacity() < self.read_bytes / 4 {
             self.incoming.reserve(self.read_bytes);
         }
-        let room = self.incoming.capacity();
+        let capacity = self.incoming.capacity();
         // `read_buf` is cancellation safe: dropping the pending future loses no data.
         match pin!(self.io.read_buf(&mut self.incoming)).poll(cx) {
             Poll::Ready(Ok(0)) => self.core.handle_end("the connection ended without a close frame"),
             Poll::Ready(Ok(read)) => {
-                if read == room {
+                if read == capacity {
                     self.read_bytes = (2 * self.read_bytes).min(READ_BYTES_MAX);
                 } else if read < READ_BYTES_MIN / 4 {
                     self.read_bytes = READ_BYTES_MIN;
@@ -318,14 +320,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
                 self.handle_events();
                 return true;
             }
-            Poll::Ready(Err(error)) => self.broken(&error),
+            Poll::Ready(Err(error)) => self.handle_io_error(&error),
             Poll::Pending => {}
         }
         false
     }
 
     /// Handles a failed connection by discarding pending output and ending the link.
-    fn broken(&mut self, error: &io::Error) {
+    fn handle_io_error(&mut self, error: &io::Error) {
         self.outgoing = Outgoing::default();
         self.must_flush = false;
         self.core.handle_end(&error.to_string());
@@ -335,15 +337,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
 impl<S> Driver<S> {
     /// Marks the link as lost and wakes all waiting tasks, including those of newly opened streams that are
     /// still in the mailbox. A task that starts waiting later sees the loss itself.
-    fn lose(&self, lost: LinkLost) {
+    fn mark_lost(&self, lost: LinkLost) {
         self.shared.set_lost(lost);
-        self.pipes.values().chain(&self.shared.take_mail().opened).for_each(|pipe| pipe.wake_all());
+        self.pipes.values().chain(&self.shared.take_mailbox().opened).for_each(|pipe| pipe.wake_all());
     }
 }
 
 impl<S> Drop for Driver<S> {
     fn drop(&mut self) {
         // This also runs if the runtime shuts down first, so that no task waits forever.
-        self.lose(LinkLost::Carrier("the link's I/O task was stopped".to_owned()));
+        self.mark_lost(LinkLost::Carrier("the link's I/O task was stopped".to_owned()));
     }
 }

@@ -16,11 +16,11 @@ pub(crate) mod carrier;
 pub(crate) mod core;
 mod datagrams;
 pub(crate) mod driver;
-mod fed;
+mod fuzz;
 mod outgoing;
 pub(crate) mod pipe;
 mod shared;
 mod windows;
 pub(crate) mod wire;
 
-pub use fed::multiplexed;
+pub use fuzz::multiplexed;

@@ -8,13 +8,13 @@ use std::task::{Context, Poll, Waker};
 use bytes::{Bytes, BytesMut};
 use phalanx_base::Lane;
 
-use super::windows::{GRANT_PART, pipe_bytes_max, stream_window};
+use super::windows::{GRANT_DIVISOR, pipe_bytes_max, stream_window};
 
 /// The size below which received chunks are copied, so that a short chunk does not keep a large receive
 /// buffer alive.
 const SHARE_BYTES_MIN: usize = 4096;
 /// The maximum number of chunks returned by one read.
-const READ_PIECES_MAX: usize = 16;
+const READ_CHUNKS_MAX: usize = 16;
 
 /// The buffers and state of both directions of a multiplexed stream.
 #[derive(Debug)]
@@ -28,43 +28,43 @@ pub(crate) struct Pipe {
 #[derive(Debug, Default)]
 struct State {
     /// Whether the driver has already been notified of changes to this stream.
-    is_noted: bool,
-    outward: Outward,
-    inward: Inward,
+    is_notified: bool,
+    outbound: Outbound,
+    inbound: Inbound,
 }
 
 #[derive(Debug, Default)]
-struct Outward {
+struct Outbound {
     chunks: VecDeque<Bytes>,
     bytes: usize,
     /// The number of buffered bytes that the driver does not know about yet.
     bytes_new: usize,
-    end: Option<OutwardEnd>,
+    end: Option<OutboundEnd>,
     is_end_new: bool,
     is_stopped: bool,
     /// Whether the peer opened the stream and the application has not accepted it yet. The reset that answers
     /// a stop frame is deferred until then.
-    is_untaken: bool,
+    is_unaccepted: bool,
     /// The code of the deferred reset, until the driver sends it.
-    unanswered: Option<u32>,
+    deferred_reset: Option<u32>,
     writer: Option<Waker>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum OutwardEnd {
+enum OutboundEnd {
     Finished,
     Reset(u32),
 }
 
 #[derive(Debug, Default)]
-struct Inward {
+struct Inbound {
     chunks: VecDeque<Bytes>,
     /// The coalesced short chunks that arrived after those in `chunks`.
     tail: BytesMut,
-    end: Option<InwardEnd>,
+    end: Option<InboundEnd>,
     /// Whether the application has stopped reading. `stop` holds the code for the peer until the driver takes
     /// it.
-    is_unwanted: bool,
+    is_stopped: bool,
     stop: Option<u32>,
     /// The number of bytes read that the driver does not know about yet.
     read_new: u32,
@@ -72,14 +72,14 @@ struct Inward {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum InwardEnd {
+pub(super) enum InboundEnd {
     Finished,
     Reset,
 }
 
 /// The application's changes to a stream since the driver last checked.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct News {
+pub(super) struct Changes {
     pub(super) written: usize,
     pub(super) is_finished: bool,
     pub(super) reset: Option<u32>,
@@ -97,7 +97,7 @@ pub(super) enum WriteRefused {
 }
 
 /// Whether the caller must notify the driver that the stream has changed.
-pub(super) type MustNote = bool;
+pub(super) type MustNotify = bool;
 
 impl Pipe {
     /// Creates the pipe for a stream that this end opens.
@@ -108,15 +108,15 @@ impl Pipe {
     /// Creates the pipe for a stream that the peer has opened. The stream counts against the peer's limit at
     /// least until the application accepts it.
     pub(super) fn arrived(id: u64, lane: Lane) -> Self {
-        let outward = Outward { is_untaken: true, ..Outward::default() };
-        Self { lane, id: id.into(), state: Mutex::new(State { outward, ..State::default() }) }
+        let outbound = Outbound { is_unaccepted: true, ..Outbound::default() };
+        Self { lane, id: id.into(), state: Mutex::new(State { outbound, ..State::default() }) }
     }
 
     /// Records that the application has accepted the stream.
-    pub(super) fn take(&self) -> MustNote {
+    pub(super) fn mark_accepted(&self) -> MustNotify {
         let mut state = self.state();
-        state.outward.is_untaken = false;
-        state.outward.unanswered.is_some() && state.note()
+        state.outbound.is_unaccepted = false;
+        state.outbound.deferred_reset.is_some() && state.mark_notified()
     }
 
     /// Locks the state. Poisoning is ignored because no code that holds the lock can panic during an update.
@@ -129,55 +129,55 @@ impl Pipe {
         &self,
         cx: &mut Context<'_>,
         chunks: &mut VecDeque<Bytes>,
-    ) -> Poll<Result<MustNote, WriteRefused>> {
+    ) -> Poll<Result<MustNotify, WriteRefused>> {
         let bytes_max = pipe_bytes_max(self.lane);
         let mut state = self.state();
-        let outward = &mut state.outward;
-        if outward.is_stopped {
+        let outbound = &mut state.outbound;
+        if outbound.is_stopped {
             return Poll::Ready(Err(WriteRefused::Stopped));
         }
-        if outward.end.is_some() {
+        if outbound.end.is_some() {
             return Poll::Ready(Err(WriteRefused::Finished));
         }
-        if outward.bytes >= bytes_max {
-            outward.writer = Some(cx.waker().clone());
+        if outbound.bytes >= bytes_max {
+            outbound.writer = Some(cx.waker().clone());
             return Poll::Pending;
         }
         while let Some(mut chunk) = chunks.pop_front() {
-            let room = bytes_max - outward.bytes;
-            if chunk.len() > room {
-                let piece = chunk.split_to(room);
+            let free_bytes = bytes_max - outbound.bytes;
+            if chunk.len() > free_bytes {
+                let piece = chunk.split_to(free_bytes);
                 chunks.push_front(chunk);
                 chunk = piece;
             }
             if chunk.is_empty() {
                 break;
             }
-            outward.bytes += chunk.len();
-            outward.bytes_new += chunk.len();
-            outward.chunks.push_back(chunk);
+            outbound.bytes += chunk.len();
+            outbound.bytes_new += chunk.len();
+            outbound.chunks.push_back(chunk);
         }
-        Poll::Ready(Ok(state.note()))
+        Poll::Ready(Ok(state.mark_notified()))
     }
 
     /// Finishes the sending half. Returns `None` if it has already ended.
-    pub(super) fn finish(&self) -> Option<MustNote> {
-        self.end(OutwardEnd::Finished)
+    pub(super) fn finish(&self) -> Option<MustNotify> {
+        self.end(OutboundEnd::Finished)
     }
 
     /// Resets the sending half, which discards unsent data. Returns `None` if it has already ended.
-    pub(super) fn reset(&self, code: u32) -> Option<MustNote> {
-        self.end(OutwardEnd::Reset(code))
+    pub(super) fn reset(&self, code: u32) -> Option<MustNotify> {
+        self.end(OutboundEnd::Reset(code))
     }
 
-    fn end(&self, end: OutwardEnd) -> Option<MustNote> {
+    fn end(&self, end: OutboundEnd) -> Option<MustNotify> {
         let mut state = self.state();
-        if state.outward.end.is_some() {
+        if state.outbound.end.is_some() {
             return None;
         }
-        (state.outward.end, state.outward.is_end_new) = (Some(end), true);
-        wake(&mut state.outward.writer);
-        Some(state.note())
+        (state.outbound.end, state.outbound.is_end_new) = (Some(end), true);
+        wake(&mut state.outbound.writer);
+        Some(state.mark_notified())
     }
 
     /// Passes received chunks to `sink` in order, or returns `Pending` if there are none. On success, returns
@@ -185,84 +185,87 @@ impl Pipe {
     pub(super) fn poll_read(
         &self,
         cx: &mut Context<'_>,
-        mut take: impl FnMut(Bytes),
-    ) -> Poll<(Result<usize, InwardEnd>, MustNote)> {
+        mut sink: impl FnMut(Bytes),
+    ) -> Poll<(Result<usize, InboundEnd>, MustNotify)> {
         let mut state = self.state();
-        let inward = &mut state.inward;
+        let inbound = &mut state.inbound;
         let mut bytes = 0;
-        for _ in 0..READ_PIECES_MAX {
-            let Some(chunk) = inward.pop() else { break };
+        for _ in 0..READ_CHUNKS_MAX {
+            let Some(chunk) = inbound.pop() else { break };
             bytes += chunk.len();
-            take(chunk);
+            sink(chunk);
         }
         if bytes > 0 {
             // Cannot overflow, because it is bounded by the stream's window.
-            inward.read_new += bytes as u32;
-            let is_due = inward.read_new >= stream_window(self.lane) / GRANT_PART && inward.end.is_none();
-            return Poll::Ready((Ok(bytes), is_due && state.note()));
+            inbound.read_new += bytes as u32;
+            let is_due =
+                inbound.read_new >= stream_window(self.lane) / GRANT_DIVISOR && inbound.end.is_none();
+            return Poll::Ready((Ok(bytes), is_due && state.mark_notified()));
         }
-        if let Some(end) = inward.end {
+        if let Some(end) = inbound.end {
             return Poll::Ready((Err(end), false));
         }
-        inward.reader = Some(cx.waker().clone());
+        inbound.reader = Some(cx.waker().clone());
         Poll::Pending
     }
 
     /// Stops reading. Returns the number of discarded unread bytes, which must be credited to the lane.
-    pub(super) fn stop(&self, code: u32) -> (usize, MustNote) {
+    pub(super) fn stop(&self, code: u32) -> (usize, MustNotify) {
         let mut state = self.state();
-        let inward = &mut state.inward;
-        if inward.is_unwanted {
+        let inbound = &mut state.inbound;
+        if inbound.is_stopped {
             return (0, false);
         }
-        inward.is_unwanted = true;
-        let unread = inward.clear();
-        if inward.end.is_some() {
+        inbound.is_stopped = true;
+        let unread = inbound.clear();
+        if inbound.end.is_some() {
             return (unread, false);
         }
-        inward.stop = Some(code);
-        (unread, state.note())
+        inbound.stop = Some(code);
+        (unread, state.mark_notified())
     }
 
     /// Returns and clears the changes that the driver has not seen yet.
-    pub(super) fn take_news(&self) -> News {
+    pub(super) fn take_changes(&self) -> Changes {
         let mut state = self.state();
-        state.is_noted = false;
-        let State { outward, inward, .. } = &mut *state;
-        let end = outward.end.filter(|_| std::mem::take(&mut outward.is_end_new));
+        state.is_notified = false;
+        let State { outbound, inbound, .. } = &mut *state;
+        let end = outbound.end.filter(|_| std::mem::take(&mut outbound.is_end_new));
         let reset = match end {
-            Some(OutwardEnd::Reset(code)) => Some(code),
-            Some(OutwardEnd::Finished) | None => outward.unanswered.take_if(|_| !outward.is_untaken),
+            Some(OutboundEnd::Reset(code)) => Some(code),
+            Some(OutboundEnd::Finished) | None => {
+                outbound.deferred_reset.take_if(|_| !outbound.is_unaccepted)
+            }
         };
         if reset.is_some() {
-            outward.clear();
+            outbound.clear();
         }
-        News {
-            written: std::mem::take(&mut outward.bytes_new),
-            is_finished: end == Some(OutwardEnd::Finished),
+        Changes {
+            written: std::mem::take(&mut outbound.bytes_new),
+            is_finished: end == Some(OutboundEnd::Finished),
             reset,
-            stop: inward.stop.take(),
-            read: std::mem::take(&mut inward.read_new),
+            stop: inbound.stop.take(),
+            read: std::mem::take(&mut inbound.read_new),
         }
     }
 
     /// Passes the next `bytes` written bytes to `sink`. The driver requests only bytes that it knows are
     /// buffered.
-    pub(super) fn take_written(&self, mut bytes: usize, mut take: impl FnMut(Bytes)) {
+    pub(super) fn take_written(&self, mut bytes: usize, mut sink: impl FnMut(Bytes)) {
         let mut state = self.state();
-        let outward = &mut state.outward;
-        while let Some(front) = outward.chunks.front_mut().filter(|_| bytes > 0) {
+        let outbound = &mut state.outbound;
+        while let Some(front) = outbound.chunks.front_mut().filter(|_| bytes > 0) {
             let piece = front.split_to(front.len().min(bytes));
             if front.is_empty() {
-                outward.chunks.pop_front();
+                outbound.chunks.pop_front();
             }
             bytes -= piece.len();
-            outward.bytes -= piece.len();
-            take(piece);
+            outbound.bytes -= piece.len();
+            sink(piece);
         }
         // Wake the writer only when half of the buffer is free, so that it can write several chunks at once.
-        if outward.bytes <= pipe_bytes_max(self.lane) / 2 {
-            wake(&mut outward.writer);
+        if outbound.bytes <= pipe_bytes_max(self.lane) / 2 {
+            wake(&mut outbound.writer);
         }
     }
 
@@ -270,59 +273,59 @@ impl Pipe {
     /// reading, which must be credited to the lane.
     pub(super) fn push(&self, bytes: Bytes) -> usize {
         let mut state = self.state();
-        let inward = &mut state.inward;
-        if inward.is_unwanted {
+        let inbound = &mut state.inbound;
+        if inbound.is_stopped {
             return bytes.len();
         }
-        inward.push(bytes);
-        wake(&mut inward.reader);
+        inbound.push(bytes);
+        wake(&mut inbound.reader);
         0
     }
 
     /// Records that the peer has finished or reset the stream.
-    pub(super) fn end_inward(&self, end: InwardEnd) {
+    pub(super) fn end_inbound(&self, end: InboundEnd) {
         let mut state = self.state();
-        let inward = &mut state.inward;
-        inward.end = Some(end);
-        wake(&mut inward.reader);
+        let inbound = &mut state.inbound;
+        inbound.end = Some(end);
+        wake(&mut inbound.reader);
     }
 
     /// Records that the peer has stopped reading, and discards unsent data. Returns whether to answer with a
     /// reset now rather than when the stream is accepted.
     pub(super) fn stopped(&self, code: u32) -> bool {
         let mut state = self.state();
-        let outward = &mut state.outward;
-        outward.is_stopped = true;
-        outward.clear();
-        wake(&mut outward.writer);
-        if outward.is_untaken {
-            outward.unanswered = Some(code);
+        let outbound = &mut state.outbound;
+        outbound.is_stopped = true;
+        outbound.clear();
+        wake(&mut outbound.writer);
+        if outbound.is_unaccepted {
+            outbound.deferred_reset = Some(code);
         }
-        !outward.is_untaken
+        !outbound.is_unaccepted
     }
 
     /// Wakes the waiting reader and writer after the link is lost.
     pub(super) fn wake_all(&self) {
         let mut state = self.state();
-        wake(&mut state.outward.writer);
-        wake(&mut state.inward.reader);
+        wake(&mut state.outbound.writer);
+        wake(&mut state.inbound.reader);
     }
 }
 
 impl State {
-    fn note(&mut self) -> MustNote {
-        !std::mem::replace(&mut self.is_noted, true)
+    fn mark_notified(&mut self) -> MustNotify {
+        !std::mem::replace(&mut self.is_notified, true)
     }
 }
 
-impl Outward {
+impl Outbound {
     fn clear(&mut self) {
         self.chunks.clear();
         (self.bytes, self.bytes_new) = (0, 0);
     }
 }
 
-impl Inward {
+impl Inbound {
     fn push(&mut self, bytes: Bytes) {
         if bytes.len() < SHARE_BYTES_MIN {
             self.tail.extend_from_slice(&bytes);
@@ -359,13 +362,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn that_nobody_reads_is_answered_once_somebody_has_the_stream() {
+    fn stop_is_answered_only_after_the_stream_is_accepted() {
         let pipe = Pipe::arrived(1, Lane::Request);
         assert!(!pipe.stopped(7), "the stream has not been accepted yet");
-        assert_eq!(pipe.take_news(), News::default());
-        assert!(pipe.take(), "the driver must be notified");
-        assert_eq!(pipe.take_news(), News { reset: Some(7), ..News::default() });
-        assert_eq!(pipe.take_news(), News::default());
+        assert_eq!(pipe.take_changes(), Changes::default());
+        assert!(pipe.mark_accepted(), "the driver must be notified");
+        assert_eq!(pipe.take_changes(), Changes { reset: Some(7), ..Changes::default() });
+        assert_eq!(pipe.take_changes(), Changes::default());
         assert!(Pipe::new(Lane::Request).stopped(7));
     }
 }

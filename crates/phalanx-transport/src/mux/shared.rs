@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::datagrams::Datagrams;
 use super::pipe::Pipe;
-use super::windows::{GRANT_PART, lane_window, rank};
+use super::windows::{GRANT_DIVISOR, lane_window, rank};
 use crate::close::{CloseReason, LinkLost};
 
 /// Locks `mutex`. Poisoning is ignored because no code can leave the protected data partly updated.
@@ -27,22 +27,22 @@ pub(crate) struct Shared {
     /// The reason why the link ended, or `None` while it is open.
     pub(super) lost: watch::Sender<Option<LinkLost>>,
     /// The close reason, set as soon as a close or a flushing close begins.
-    pub(super) ending: OnceLock<CloseReason>,
+    pub(super) closing: OnceLock<CloseReason>,
     /// Whether the peer has received all data since the flush began.
     pub(super) flushed: watch::Sender<bool>,
-    mail: Mutex<Mail>,
+    mailbox: Mutex<Mailbox>,
     /// The waker of the driver task.
     pub(super) waker: AtomicWaker,
     /// The number of bytes read on each lane that the driver does not know about yet.
     lane_read: [AtomicU32; Lane::ALL.len()],
     /// One permit for each additional stream that this end may open.
-    pub(super) places: Semaphore,
+    pub(super) stream_permits: Semaphore,
     /// The streams that the peer has opened and that are not yet accepted. Bounded by the peer's stream
     /// limit.
     arrivals: Mutex<VecDeque<Arc<Pipe>>>,
     pub(super) arrived: Notify,
     datagrams: Mutex<Datagrams>,
-    pub(super) datagram_came: Notify,
+    pub(super) datagram_ready: Notify,
     round_trip_us: AtomicU64,
     answered: AtomicU64,
     usage: Mutex<Usage>,
@@ -52,20 +52,20 @@ pub(crate) struct Shared {
 #[derive(Debug)]
 struct Usage {
     streams: usize,
-    quiet_since: Instant,
+    idle_since: Instant,
 }
 
 /// The pending requests for the driver. The size is bounded, because a stream appears in each list at most
 /// once and excess datagrams are dropped.
 #[derive(Debug, Default)]
-pub(super) struct Mail {
+pub(super) struct Mailbox {
     pub(super) opened: VecDeque<Arc<Pipe>>,
-    pub(super) noted: VecDeque<Arc<Pipe>>,
+    pub(super) changed: VecDeque<Arc<Pipe>>,
     pub(super) datagrams: Datagrams,
     pub(super) close: Option<CloseReason>,
     pub(super) flush: bool,
     /// Whether a ping was requested.
-    pub(super) ask: bool,
+    pub(super) ping: bool,
 }
 
 /// The round-trip time assumed before the first measurement, the same as for QUIC.
@@ -75,19 +75,19 @@ impl Shared {
     pub(super) fn new(ours_max: u16, now: Instant) -> Self {
         Self {
             lost: watch::Sender::new(None),
-            ending: OnceLock::new(),
+            closing: OnceLock::new(),
             flushed: watch::Sender::new(false),
-            mail: Mutex::default(),
+            mailbox: Mutex::default(),
             waker: AtomicWaker::new(),
             lane_read: std::array::from_fn(|_| AtomicU32::new(0)),
-            places: Semaphore::new(ours_max.into()),
+            stream_permits: Semaphore::new(ours_max.into()),
             arrivals: Mutex::default(),
             arrived: Notify::new(),
             datagrams: Mutex::default(),
-            datagram_came: Notify::new(),
+            datagram_ready: Notify::new(),
             round_trip_us: AtomicU64::new(INITIAL_ROUND_TRIP_US),
             answered: AtomicU64::new(0),
-            usage: Mutex::new(Usage { streams: 0, quiet_since: now }),
+            usage: Mutex::new(Usage { streams: 0, idle_since: now }),
         }
     }
 
@@ -100,13 +100,13 @@ impl Shared {
     pub(super) fn end_stream(&self, now: Instant) {
         let mut usage = lock(&self.usage);
         usage.streams = usage.streams.saturating_sub(1);
-        usage.quiet_since = now;
+        usage.idle_since = now;
     }
 
     /// Returns since when the connection has had no streams, or `None` if it has any.
-    pub(super) fn quiet_since(&self) -> Option<Instant> {
+    pub(super) fn idle_since(&self) -> Option<Instant> {
         let usage = lock(&self.usage);
-        (usage.streams == 0).then_some(usage.quiet_since)
+        (usage.streams == 0).then_some(usage.idle_since)
     }
 
     pub(super) fn lost(&self) -> Option<LinkLost> {
@@ -140,24 +140,24 @@ impl Shared {
     }
 
     /// Updates the mailbox and wakes the driver. Once the link is lost, no driver empties the mailbox.
-    pub(super) fn post(&self, write: impl FnOnce(&mut Mail)) {
-        write(&mut lock(&self.mail));
+    pub(super) fn post(&self, write: impl FnOnce(&mut Mailbox)) {
+        write(&mut lock(&self.mailbox));
         self.waker.wake();
     }
 
-    pub(super) fn note(&self, pipe: &Arc<Pipe>) {
-        self.post(|mail| mail.noted.push_back(pipe.clone()));
+    pub(super) fn notify_driver(&self, pipe: &Arc<Pipe>) {
+        self.post(|mailbox| mailbox.changed.push_back(pipe.clone()));
     }
 
     /// Returns and clears the pending requests for the driver.
-    pub(super) fn take_mail(&self) -> Mail {
-        std::mem::take(&mut *lock(&self.mail))
+    pub(super) fn take_mailbox(&self) -> Mailbox {
+        std::mem::take(&mut *lock(&self.mailbox))
     }
 
     /// Records that `bytes` bytes of `lane` were read, and wakes the driver when credit is due.
     pub(super) fn lane_read(&self, lane: Lane, bytes: usize) {
         // Fits in `u32`, because it is bounded by the lane's window.
-        let (bytes, due) = (bytes as u32, lane_window(lane) / GRANT_PART);
+        let (bytes, due) = (bytes as u32, lane_window(lane) / GRANT_DIVISOR);
         let before = self.lane_read[rank(lane)].fetch_add(bytes, Ordering::Relaxed);
         if before < due && before + bytes >= due {
             self.waker.wake();
@@ -187,14 +187,14 @@ impl Shared {
 
     pub(super) fn push_datagram(&self, datagram: Bytes) {
         lock(&self.datagrams).push(datagram);
-        self.datagram_came.notify_one();
+        self.datagram_ready.notify_one();
     }
 
     pub(super) fn pop_datagram(&self) -> Option<Bytes> {
         let mut datagrams = lock(&self.datagrams);
         let datagram = datagrams.pop()?;
         if !datagrams.is_empty() {
-            self.datagram_came.notify_one();
+            self.datagram_ready.notify_one();
         }
         Some(datagram)
     }

@@ -30,7 +30,7 @@ pub(crate) const fn lane_window(lane: Lane) -> u32 {
 
 /// Credit is granted once `1 / GRANT_DIVISOR` of a window has been read. This keeps grants rare, yet sends
 /// them long before the sender would block.
-pub(crate) const GRANT_PART: u32 = 4;
+pub(crate) const GRANT_DIVISOR: u32 = 4;
 
 /// Returns the maximum number of written but unsent bytes that one stream buffers.
 pub(crate) const fn pipe_bytes_max(lane: Lane) -> usize {

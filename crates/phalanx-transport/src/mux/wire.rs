@@ -27,7 +27,7 @@ pub(crate) const PING: u8 = 9;
 pub(crate) const PONG: u8 = 10;
 pub(crate) const CLOSE: u8 = 11;
 /// The frame kind of handshake messages, which precede all other frames.
-pub(crate) const PROOF: u8 = 12;
+pub(crate) const HANDSHAKE: u8 = 12;
 
 /// A violation of the multiplexer protocol by the peer, which closes the link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -90,7 +90,7 @@ impl Header {
 
     fn check(self) -> Result<(), Violation> {
         let Self { kind, bytes, .. } = self;
-        let (least, most) = match kind {
+        let (min, max) = match kind {
             OPEN => (1, 1),
             DATA => (1, CHUNK_BYTES_MAX),
             FINISH => (0, 0),
@@ -101,7 +101,7 @@ impl Header {
             CLOSE => (4, CLOSE_BYTES_MAX),
             kind => return Err(Violation::UnknownKind { kind }),
         };
-        if (least..=most).contains(&bytes) { Ok(()) } else { Err(Violation::BadLength { kind, bytes }) }
+        if (min..=max).contains(&bytes) { Ok(()) } else { Err(Violation::BadLength { kind, bytes }) }
     }
 }
 
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_that_its_kind_does_not_have_is_refused_before_the_body() {
+    fn invalid_length_is_rejected_before_the_body() {
         for (kind, length) in
             [(OPEN, 2), (DATA, 0), (DATA, CHUNK_BYTES_MAX + 1), (FINISH, 1), (CLOSE, 3), (CLOSE, 300)]
         {
@@ -326,8 +326,8 @@ mod tests {
             let refused = Violation::BadLength { kind, bytes: length };
             assert_eq!(read(&header, &mut Decoder::default()), Err(refused));
         }
-        let header = Header { kind: PROOF, stream: 0, bytes: 1 }.encode();
-        let refused = Violation::UnknownKind { kind: PROOF };
+        let header = Header { kind: HANDSHAKE, stream: 0, bytes: 1 }.encode();
+        let refused = Violation::UnknownKind { kind: HANDSHAKE };
         assert_eq!(
             read(&header, &mut Decoder::default()),
             Err(refused),
@@ -337,7 +337,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_split_gives_the_same(cuts in proptest::collection::vec(0_usize..200, 0..20)) {
+        fn decoding_does_not_depend_on_how_input_is_split(cuts in proptest::collection::vec(0_usize..200, 0..20)) {
             let frames = [
                 Transmit::open(1, 4), Transmit::data(1, 90), Transmit::ping(PING, 3), Transmit::finish(1),
                 Transmit::close(7, b"moved"),
@@ -364,7 +364,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_read_or_refused(pieces in proptest::collection::vec(any::<Vec<u8>>(), 0..8)) {
+        fn arbitrary_bytes_are_decoded_or_rejected(pieces in proptest::collection::vec(any::<Vec<u8>>(), 0..8)) {
             let mut decoder = Decoder::default();
             for piece in pieces {
                 if read(&piece, &mut decoder).is_err() {

@@ -29,8 +29,8 @@ pub(super) fn enable(socket: &UdpSocket) -> io::Result<()> {
 /// Returns `WouldBlock` if the queue is empty.
 pub(super) fn read(socket: &impl AsFd) -> io::Result<Option<SocketAddr>> {
     // The kernel also returns the original datagram, which is not needed.
-    let mut nothing = [0; 0];
-    let mut buffers = [IoSliceMut::new(&mut nothing)];
+    let mut payload = [0; 0];
+    let mut buffers = [IoSliceMut::new(&mut payload)];
     let mut control = nix::cmsg_space!([u8; CONTROL_BYTES]);
     let flags = MsgFlags::MSG_ERRQUEUE | MsgFlags::MSG_DONTWAIT;
     let fd = socket.as_fd().as_raw_fd();

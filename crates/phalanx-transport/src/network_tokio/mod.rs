@@ -36,12 +36,12 @@ const TRIES_MAX: usize = 4;
 
 /// How long to wait on a full send buffer once tokio's write readiness is unreliable. This is one sixteenth
 /// of the time needed to drain the buffer at 1 Gbit/s.
-const FULL_BUFFER_PAUSE: Duration = Duration::from_millis(1);
+const FULL_BUFFER_BACKOFF: Duration = Duration::from_millis(1);
 
 /// Whether one receive call fills as many buffers as it can (`recvmmsg`). If so, a short batch means that the
 /// socket is drained, and the next call can be skipped. That call would add 5% to the time of a small
 /// request.
-const TAKES_ALL: bool = cfg!(target_os = "linux");
+const RECEIVES_BATCHES: bool = cfg!(target_os = "linux");
 
 /// The real network. Sockets must be bound inside a tokio runtime with I/O enabled.
 ///
@@ -53,7 +53,7 @@ impl Network for TokioNetwork {
     fn bind(&self, listen: SocketAddr) -> io::Result<Arc<dyn UdpSocket>> {
         let socket = std::net::UdpSocket::bind(listen)?;
         let state = UdpSocketState::new((&socket).into())?;
-        buffers::ask(&state, &socket);
+        buffers::enlarge(&state, &socket);
         #[cfg(target_os = "linux")]
         if let Err(error) = error_queue::enable(&socket) {
             tracing::debug!(%error, "cannot enable ICMP error reports on the socket; dead peers are detected only by the \
@@ -82,7 +82,7 @@ impl TokioSocket {
         for _ in 0..TRIES_MAX {
             outcome = self.state.try_send((&self.io).into(), transmit);
             match &outcome {
-                Err(error) if is_of_earlier_datagram(error) => {}
+                Err(error) if concerns_earlier_datagram(error) => {}
                 _ => break,
             }
         }
@@ -92,7 +92,7 @@ impl TokioSocket {
 
 /// Returns whether `error` may concern an earlier datagram, possibly one sent to another peer. Only Linux
 /// reports such errors on unconnected sockets.
-fn is_of_earlier_datagram(error: &io::Error) -> bool {
+fn concerns_earlier_datagram(error: &io::Error) -> bool {
     #[cfg(target_os = "linux")]
     return error_queue::is_from_network(error);
     #[cfg(not(target_os = "linux"))]
@@ -124,7 +124,7 @@ impl UdpSocket for TokioSocket {
             if self.is_full.load(Ordering::Relaxed) {
                 let ready = self.io.ready(Interest::WRITABLE).await?;
                 if (ready & Ready::WRITABLE).is_empty() {
-                    tokio::time::sleep(FULL_BUFFER_PAUSE).await;
+                    tokio::time::sleep(FULL_BUFFER_BACKOFF).await;
                 }
                 self.is_full.store(false, Ordering::Relaxed);
             }
@@ -158,15 +158,23 @@ impl UdpSocket for TokioSocket {
         buffers: &mut [IoSliceMut<'_>],
         received: &mut [Received],
     ) -> Poll<io::Result<usize>> {
-        let room = buffers.len().min(received.len()).min(BATCH_SIZE);
+        let batch_size = buffers.len().min(received.len()).min(BATCH_SIZE);
         loop {
             ready!(self.io.poll_recv_ready(cx))?;
             let (mut meta, mut count) = ([RecvMeta::default(); BATCH_SIZE], 0);
             let outcome = self.io.try_io(Interest::READABLE, || {
-                count = self.state.recv((&self.io).into(), &mut buffers[..room], &mut meta[..room])?;
+                count = self.state.recv(
+                    (&self.io).into(),
+                    &mut buffers[..batch_size],
+                    &mut meta[..batch_size],
+                )?;
                 // Returning `WouldBlock` here clears only the readiness that tokio saw before the call, so a
                 // datagram that has arrived since is not missed.
-                if TAKES_ALL && count < room { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
+                if RECEIVES_BATCHES && count < batch_size {
+                    Err(io::ErrorKind::WouldBlock.into())
+                } else {
+                    Ok(())
+                }
             });
             match outcome {
                 _ if count > 0 => {
@@ -183,7 +191,7 @@ impl UdpSocket for TokioSocket {
                 }
                 Ok(()) => return Poll::Ready(Ok(0)),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                Err(error) if is_of_earlier_datagram(&error) => {}
+                Err(error) if concerns_earlier_datagram(&error) => {}
                 Err(error) => return Poll::Ready(Err(error)),
             }
         }

@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_machine_itself_takes_long_datagrams_and_the_world_is_not_asked() {
+    fn loopback_allows_large_datagrams_and_public_addresses_are_skipped() {
         let bytes = |address: &str| datagram_bytes_max(address.parse().unwrap());
         assert!(bytes("127.0.0.1:7000").is_some_and(|bytes| bytes > 10_000));
         assert_eq!(bytes("[::ffff:127.0.0.1]:7000"), bytes("127.0.0.1:7000"));

@@ -13,7 +13,7 @@ use tokio::net::{TcpSocket, TcpStream, lookup_host};
 use tokio::runtime::{self, Handle};
 
 use crate::network::{ByteStream, Connecting, Tcp, TcpListener};
-use crate::proxy::{FindingProxy, Given, HttpProxy, Settings};
+use crate::proxy::{FindingProxy, HttpProxy, ProxyUrl, Settings};
 
 /// The maximum number of connections waiting to be accepted.
 const BACKLOG: u32 = 1024;
@@ -61,18 +61,21 @@ pub(crate) fn find(
     name: Option<&str>,
     address: SocketAddr,
 ) -> FindingProxy {
-    let given = settings.map(|settings| settings.proxy_for(name, address).cloned());
+    let proxy_url = settings.map(|settings| settings.proxy_for(name, address).cloned());
     Box::pin(async move {
-        let Some(Given { host, port, user }) = given.map_err(io::Error::other)? else { return Ok(None) };
-        let shown = format!("{host}:{port}");
+        let Some(ProxyUrl { host, port, user }) = proxy_url.map_err(io::Error::other)? else {
+            return Ok(None);
+        };
+        let label = format!("{host}:{port}");
         let sockets = match host {
             Host::Ip(ip) => vec![(ip, port).into()],
             Host::Name(name) => {
-                let wrong = |error| io::Error::other(format!("cannot resolve the proxy {shown}: {error}"));
-                lookup_host((name.as_str(), port)).await.map_err(wrong)?.collect()
+                let lookup_error =
+                    |error| io::Error::other(format!("cannot resolve the proxy {label}: {error}"));
+                lookup_host((name.as_str(), port)).await.map_err(lookup_error)?.collect()
             }
         };
-        let proxy = HttpProxy::new(shown, sockets);
+        let proxy = HttpProxy::new(label, sockets);
         Ok(Some(match user {
             Some((user, password)) => proxy.with_user(&user, &password),
             None => proxy,
@@ -109,7 +112,7 @@ fn prepare(stream: TcpStream) -> Box<dyn ByteStream> {
     if let Err(error) = SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX) {
         tracing::debug!(%error, "cannot set TCP_NOTSENT_LOWAT; the kernel may buffer a lot of unsent data");
     }
-    Box::new(Connection { home: Handle::current().id(), stream: Some(stream) })
+    Box::new(Connection { runtime_id: Handle::current().id(), stream: Some(stream) })
 }
 
 fn keep_alive(stream: &TcpStream) -> io::Result<()> {
@@ -125,19 +128,19 @@ fn keep_alive(stream: &TcpStream) -> io::Result<()> {
 /// A TCP connection that re-registers itself with the runtime that polls it. Otherwise every wake-up would
 /// pass through the original runtime's thread, which has other work.
 struct Connection {
-    home: runtime::Id,
+    runtime_id: runtime::Id,
     /// The socket, or `None` if moving it to another runtime failed.
     stream: Option<TcpStream>,
 }
 
 impl Connection {
-    fn here(&mut self) -> io::Result<Pin<&mut TcpStream>> {
-        let here = Handle::current().id();
-        if here != self.home
+    fn on_current_runtime(&mut self) -> io::Result<Pin<&mut TcpStream>> {
+        let on_current_runtime = Handle::current().id();
+        if on_current_runtime != self.runtime_id
             && let Some(stream) = self.stream.take()
         {
             self.stream = Some(TcpStream::from_std(stream.into_std()?)?);
-            self.home = here;
+            self.runtime_id = on_current_runtime;
         }
         self.stream.as_mut().map(Pin::new).ok_or_else(|| io::ErrorKind::NotConnected.into())
     }
@@ -149,13 +152,13 @@ impl AsyncRead for Connection {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.here()?.poll_read(cx, buffer)
+        self.on_current_runtime()?.poll_read(cx, buffer)
     }
 }
 
 impl AsyncWrite for Connection {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.here()?.poll_write(cx, bytes)
+        self.on_current_runtime()?.poll_write(cx, bytes)
     }
 
     fn poll_write_vectored(
@@ -163,7 +166,7 @@ impl AsyncWrite for Connection {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.here()?.poll_write_vectored(cx, slices)
+        self.on_current_runtime()?.poll_write_vectored(cx, slices)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -171,11 +174,11 @@ impl AsyncWrite for Connection {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.here()?.poll_flush(cx)
+        self.on_current_runtime()?.poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.here()?.poll_shutdown(cx)
+        self.on_current_runtime()?.poll_shutdown(cx)
     }
 }
 
@@ -184,7 +187,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_peer_that_is_gone_without_a_word_is_missed() {
+    async fn tcp_keep_alive_is_enabled() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         keep_alive(&stream).unwrap();

@@ -9,10 +9,10 @@ use tokio::time::timeout;
 
 use super::*;
 
-const SOON: Duration = Duration::from_secs(8);
+const TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Returns a local address whose port is closed.
-fn dead(ip: &str) -> SocketAddr {
+fn closed_port(ip: &str) -> SocketAddr {
     let socket = std::net::UdpSocket::bind(format!("{ip}:0")).unwrap();
     socket.local_addr().unwrap()
 }
@@ -26,7 +26,7 @@ async fn send(socket: &Arc<impl UdpSocket + ?Sized>, destination: SocketAddr, co
     // tokio does not yet know that a newly registered socket is writable.
     while let Err(error) = socket.try_send(&transmit) {
         assert_eq!(error.kind(), io::ErrorKind::WouldBlock);
-        timeout(SOON, socket.clone().writable()).await.unwrap().unwrap();
+        timeout(TIMEOUT, socket.clone().writable()).await.unwrap().unwrap();
     }
 }
 
@@ -34,46 +34,46 @@ async fn receive(socket: &dyn UdpSocket) -> (SocketAddr, Vec<u8>) {
     let mut bytes = vec![0; 2048];
     let mut received = [Received::default()];
     let receive = poll_fn(|cx| socket.poll_recv(cx, &mut [IoSliceMut::new(&mut bytes)], &mut received));
-    let count = timeout(SOON, receive).await.unwrap().unwrap();
+    let count = timeout(TIMEOUT, receive).await.unwrap().unwrap();
     assert_eq!(count, 1);
     bytes.truncate(received[0].bytes);
     (received[0].source, bytes)
 }
 
 #[tokio::test]
-async fn a_dead_port_is_named_on_every_family() {
+async fn closed_port_is_reported_for_ipv4_and_ipv6() {
     for (listen, ip) in [("127.0.0.1:0", "127.0.0.1"), ("[::1]:0", "[::1]"), ("[::]:0", "[::1]")] {
-        let (socket, gone) = (bind(listen), dead(ip));
+        let (socket, gone) = (bind(listen), closed_port(ip));
         send(&socket, gone, b"anybody there?").await;
-        assert_eq!(timeout(SOON, socket.unreachable()).await, Ok(gone), "{listen}");
+        assert_eq!(timeout(TIMEOUT, socket.unreachable()).await, Ok(gone), "{listen}");
     }
     // A dual-stack socket reports an IPv4 peer by its IPv4-mapped address.
-    let (socket, gone) = (bind("[::]:0"), dead("127.0.0.1"));
+    let (socket, gone) = (bind("[::]:0"), closed_port("127.0.0.1"));
     let mapped = SocketAddr::new("::ffff:127.0.0.1".parse().unwrap(), gone.port());
     send(&socket, mapped, b"anybody there?").await;
-    assert_eq!(timeout(SOON, socket.unreachable()).await, Ok(mapped));
+    assert_eq!(timeout(TIMEOUT, socket.unreachable()).await, Ok(mapped));
 }
 
 /// The error for one datagram fails the next system call, which may be for another peer.
 #[tokio::test]
-async fn errors_cost_the_other_peers_nothing() {
-    let (socket, peer, gone) = (bind("127.0.0.1:0"), bind("127.0.0.1:0"), dead("127.0.0.1"));
-    let (here, there) = (socket.local_addr().unwrap(), peer.local_addr().unwrap());
+async fn icmp_errors_do_not_affect_other_peers() {
+    let (socket, peer, gone) = (bind("127.0.0.1:0"), bind("127.0.0.1:0"), closed_port("127.0.0.1"));
+    let (local, remote) = (socket.local_addr().unwrap(), peer.local_addr().unwrap());
     for n in 0..200_u8 {
         // On loopback, the ICMP error has arrived by the time the call returns.
         send(&socket, gone, b"anybody there?").await;
-        send(&socket, there, &[n]).await;
-        assert_eq!(receive(&*peer).await, (here, vec![n]));
-        send(&peer, here, &[n]).await;
+        send(&socket, remote, &[n]).await;
+        assert_eq!(receive(&*peer).await, (local, vec![n]));
+        send(&peer, local, &[n]).await;
         send(&socket, gone, b"anybody there?").await;
-        assert_eq!(receive(&*socket).await, (there, vec![n]));
+        assert_eq!(receive(&*socket).await, (remote, vec![n]));
     }
-    assert_eq!(timeout(SOON, socket.unreachable()).await, Ok(gone));
+    assert_eq!(timeout(TIMEOUT, socket.unreachable()).await, Ok(gone));
 }
 
-struct Count(AtomicUsize);
+struct WakeCounter(AtomicUsize);
 
-impl Wake for Count {
+impl Wake for WakeCounter {
     fn wake(self: Arc<Self>) {
         self.0.fetch_add(1, Ordering::Relaxed);
     }
@@ -81,15 +81,15 @@ impl Wake for Count {
 
 /// Once the error queue is drained, the socket causes no more wake-ups.
 #[tokio::test]
-async fn no_error_keeps_the_socket_busy() {
-    let (socket, gone) = (bind("127.0.0.1:0"), dead("127.0.0.1"));
+async fn drained_error_queue_causes_no_busy_loop() {
+    let (socket, gone) = (bind("127.0.0.1:0"), closed_port("127.0.0.1"));
     for _ in 0..20 {
         send(&socket, gone, b"anybody there?").await;
     }
     for _ in 0..20 {
-        assert_eq!(timeout(SOON, socket.clone().unreachable()).await, Ok(gone));
+        assert_eq!(timeout(TIMEOUT, socket.clone().unreachable()).await, Ok(gone));
     }
-    let count = Arc::new(Count(AtomicUsize::new(0)));
+    let count = Arc::new(WakeCounter(AtomicUsize::new(0)));
     let waker = count.clone().into();
     let mut cx = Context::from_waker(&waker);
     let (mut hints, mut bytes) = (pin!(socket.clone().unreachable()), [0; 64]);
@@ -112,10 +112,10 @@ async fn no_error_keeps_the_socket_busy() {
 
 /// After an error, tokio considers the socket permanently writable. Waiting for buffer space must still wait.
 #[tokio::test]
-async fn a_full_buffer_is_waited_for_after_an_error() {
-    let (socket, gone) = (bind("127.0.0.1:0"), dead("127.0.0.1"));
+async fn writable_waits_on_full_buffer_after_an_error() {
+    let (socket, gone) = (bind("127.0.0.1:0"), closed_port("127.0.0.1"));
     send(&socket, gone, b"anybody there?").await;
-    assert_eq!(timeout(SOON, socket.unreachable()).await, Ok(gone));
+    assert_eq!(timeout(TIMEOUT, socket.unreachable()).await, Ok(gone));
 
     let inner = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let state = UdpSocketState::new((&inner).into()).unwrap();
@@ -123,23 +123,23 @@ async fn a_full_buffer_is_waited_for_after_an_error() {
     let io = tokio::net::UdpSocket::from_std(inner).unwrap();
     let socket = Arc::new(TokioSocket { io, state, is_full: AtomicBool::new(false) });
     send(&socket, gone, b"anybody there?").await;
-    assert_eq!(timeout(SOON, socket.clone().unreachable()).await, Ok(gone));
+    assert_eq!(timeout(TIMEOUT, socket.clone().unreachable()).await, Ok(gone));
     // Simulate a full buffer: tokio clears the write readiness, but keeps the readiness caused by the error.
     let blocked = || Err::<(), _>(io::ErrorKind::WouldBlock.into());
     assert!(socket.io.try_io(Interest::WRITABLE, blocked).is_err());
     socket.is_full.store(true, Ordering::Relaxed);
-    let began = tokio::time::Instant::now();
+    let start = tokio::time::Instant::now();
     socket.clone().writable().await.unwrap();
-    assert!(began.elapsed() >= FULL_BUFFER_PAUSE);
+    assert!(start.elapsed() >= FULL_BUFFER_BACKOFF);
     assert!(!socket.is_full.load(Ordering::Relaxed));
 }
 
 /// A short batch is taken to mean that the socket is drained. A datagram that arrives just then, or behind an
 /// error, must not be delayed until the next one.
 #[tokio::test]
-async fn no_datagram_waits_for_the_next() {
+async fn short_batch_does_not_delay_later_datagrams() {
     const ROUNDS: u32 = 2_000;
-    let (socket, gone) = (bind("127.0.0.1:0"), dead("127.0.0.1"));
+    let (socket, gone) = (bind("127.0.0.1:0"), closed_port("127.0.0.1"));
     let to = socket.local_addr().unwrap();
     let (taken, may_send) = std::sync::mpsc::sync_channel(1);
     let sender = std::thread::spawn(move || {
@@ -163,7 +163,7 @@ async fn no_datagram_waits_for_the_next() {
             let mut received = [Received::default(); 4];
             let mut buffers = bytes.each_mut().map(|bytes| IoSliceMut::new(bytes));
             let receive = poll_fn(|cx| socket.poll_recv(cx, &mut buffers, &mut received));
-            left -= timeout(SOON, receive).await.expect("the datagram arrives in time").unwrap();
+            left -= timeout(TIMEOUT, receive).await.expect("the datagram arrives in time").unwrap();
         }
         taken.send(()).unwrap();
     }

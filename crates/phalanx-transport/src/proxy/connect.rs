@@ -12,7 +12,7 @@ use crate::http_head::{HEADERS_MAX, read_head};
 
 /// How long a proxy may take to resolve the name, authenticate the user and connect. This is below the dial
 /// timeout, so that the resulting error names the proxy.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(4);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The maximum number of characters of a proxy's reason phrase that are quoted in an error.
 const REASON_CHARS_MAX: usize = 80;
@@ -32,9 +32,9 @@ pub(crate) enum ProxyError {
     #[error("the proxy {proxy} did not open a tunnel to {target}: it answered {status} {reason}")]
     Refused { proxy: String, target: String, status: u16, reason: String },
     #[error("the response of the proxy {0} is not valid HTTP or is too long; check HTTPS_PROXY")]
-    Garbled(String),
-    #[error("the proxy {proxy} has not answered within {seconds} s", seconds = ANSWER_TIME_MAX.as_secs())]
-    Silent { proxy: String },
+    InvalidResponse(String),
+    #[error("the proxy {proxy} has not answered within {seconds} s", seconds = RESPONSE_TIMEOUT.as_secs())]
+    TimedOut { proxy: String },
     #[error("the connection to the proxy {proxy} was lost: {source}")]
     Lost {
         proxy: String,
@@ -50,11 +50,11 @@ pub(crate) async fn open(
     proxy: &HttpProxy,
     target: &str,
 ) -> Result<(), ProxyError> {
-    let answered = timeout(ANSWER_TIME_MAX, ask(io, proxy, target)).await;
-    answered.unwrap_or_else(|_| Err(ProxyError::Silent { proxy: proxy.name.clone() }))
+    let answered = timeout(RESPONSE_TIMEOUT, send_connect(io, proxy, target)).await;
+    answered.unwrap_or_else(|_| Err(ProxyError::TimedOut { proxy: proxy.name.clone() }))
 }
 
-async fn ask(
+async fn send_connect(
     io: &mut (impl AsyncRead + AsyncWrite + Unpin),
     proxy: &HttpProxy,
     target: &str,
@@ -63,17 +63,21 @@ async fn ask(
     let lost = |source| ProxyError::Lost { proxy: name(), source };
     let mut request = Zeroizing::new(format!("CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n"));
     if let Some(authorization) = &proxy.authorization {
-        ["Proxy-Authorization: Basic ", authorization, "\r\n"].iter().for_each(|part| request.push_str(part));
+        ["Proxy-Authorization: Basic ", authorization, "\r\n"]
+            .iter()
+            .for_each(|piece| request.push_str(piece));
     }
     request.push_str("\r\n");
     io.write_all(request.as_bytes()).await.map_err(lost)?;
     io.flush().await.map_err(lost)?;
-    let head = read_head(io).await.map_err(lost)?.ok_or_else(|| ProxyError::Garbled(name()))?;
+    let head = read_head(io).await.map_err(lost)?.ok_or_else(|| ProxyError::InvalidResponse(name()))?;
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
-    let mut answer = httparse::Response::new(&mut headers);
-    let is_whole = answer.parse(&head).is_ok_and(|status| status.is_complete());
-    let Some(status) = answer.code.filter(|_| is_whole) else { return Err(ProxyError::Garbled(name())) };
-    let reason = answer.reason.unwrap_or_default().chars().filter(|c| !c.is_control());
+    let mut response = httparse::Response::new(&mut headers);
+    let is_complete = response.parse(&head).is_ok_and(|status| status.is_complete());
+    let Some(status) = response.code.filter(|_| is_complete) else {
+        return Err(ProxyError::InvalidResponse(name()));
+    };
+    let reason = response.reason.unwrap_or_default().chars().filter(|c| !c.is_control());
     let (reason, target) = (reason.take(REASON_CHARS_MAX).collect(), target.to_owned());
     match status {
         200..=299 => Ok(()),
@@ -90,43 +94,44 @@ mod tests {
 
     /// Opens a tunnel through a fake proxy that replies with `answer`. Returns the outcome and the request
     /// that the proxy received.
-    async fn ask_one(proxy: &HttpProxy, answer: &[u8]) -> (Result<(), String>, String) {
+    async fn connect_with_response(proxy: &HttpProxy, answer: &[u8]) -> (Result<(), String>, String) {
         let (mut near, mut far) = tokio::io::duplex(64 * 1024);
-        let asked = async {
+        let serve = async {
             let head = read_head(&mut far).await.unwrap().unwrap();
             // The client may stop reading before the end of the response.
             let _ = far.write_all(answer).await;
             (String::from_utf8(head).unwrap(), far)
         };
-        let (outcome, (head, _far)) = tokio::join!(open(&mut near, proxy, "control.test:443"), asked);
+        let (outcome, (head, _far)) = tokio::join!(open(&mut near, proxy, "control.test:443"), serve);
         (outcome.map_err(|error| error.to_string()), head)
     }
 
     #[tokio::test(start_paused = true)]
-    async fn every_answer_is_a_way_or_an_error_that_names_the_proxy_and_no_password() {
+    async fn proxy_errors_name_the_proxy_and_omit_the_password() {
         let proxy = HttpProxy::new("proxy.test:3128", Vec::new());
-        let known = proxy.clone().with_user("Aladdin", "open sesame");
-        let endless = [b"HTTP/1.1 200 OK\r\nA: ".as_slice(), &[b'a'; 60_000]].concat();
-        for (proxy, answer, part) in [
+        let with_user = proxy.clone().with_user("Aladdin", "open sesame");
+        let oversized = [b"HTTP/1.1 200 OK\r\nA: ".as_slice(), &[b'a'; 60_000]].concat();
+        for (proxy, answer, expected) in [
             (
                 &proxy,
                 b"HTTP/1.1 407 Auth\r\nProxy-Authenticate: Basic\r\n\r\n<html>".as_slice(),
                 "requires authentication",
             ),
-            (&known, b"HTTP/1.1 407 Auth\r\n\r\n", "rejected the user name and password"),
+            (&with_user, b"HTTP/1.1 407 Auth\r\n\r\n", "rejected the user name and password"),
             (&proxy, b"HTTP/1.1 403 Forbidden\r\n\r\n", "control.test:443 (403 Forbidden)"),
             (&proxy, b"HTTP/1.1 502 Bad Gateway\r\n\r\n", "it answered 502 Bad Gateway"),
             (&proxy, b"SSH-2.0-x\r\n\r\n", "not valid HTTP"),
-            (&proxy, &endless, "too long"),
+            (&proxy, &oversized, "too long"),
             (&proxy, b"HTTP/1.1 200 OK\r\n", "has not answered within 4 s"),
             (&proxy, b"", "has not answered within 4 s"),
         ] {
-            let error = ask_one(proxy, answer).await.0.unwrap_err();
-            assert!(error.contains(part) && error.contains("proxy.test:3128"), "{part}: {error}");
+            let error = connect_with_response(proxy, answer).await.0.unwrap_err();
+            assert!(error.contains(expected) && error.contains("proxy.test:3128"), "{expected}: {error}");
             assert!(!error.contains("sesame") && !error.contains("QWxh"), "{error}");
         }
         let (outcome, head) =
-            ask_one(&known, b"HTTP/1.0 200 Connection established\r\nVia: x\r\n\r\nmore").await;
+            connect_with_response(&with_user, b"HTTP/1.0 200 Connection established\r\nVia: x\r\n\r\nmore")
+                .await;
         assert_eq!(outcome, Ok(()));
         // The example credentials from RFC 7617, section 2.
         let line = "\r\nProxy-Authorization: Basic QWxhZGRpbjpvcGVuIHNlc2FtZQ==\r\n";
@@ -134,6 +139,6 @@ mod tests {
             head.starts_with("CONNECT control.test:443 HTTP/1.1\r\nHost: control.test:443\r\n"),
             "{head}"
         );
-        assert!(head.contains(line) && !format!("{known:?}").contains("QWxh"), "{head}");
+        assert!(head.contains(line) && !format!("{with_user:?}").contains("QWxh"), "{head}");
     }
 }

@@ -14,7 +14,7 @@ use base64::engine::general_purpose::STANDARD;
 use zeroize::Zeroizing;
 
 pub(crate) use connect::open;
-pub(crate) use settings::{Given, Settings};
+pub(crate) use settings::{ProxyUrl, Settings};
 
 /// An HTTP proxy through which a peer is reached.
 #[derive(Clone)]

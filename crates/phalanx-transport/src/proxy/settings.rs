@@ -6,18 +6,18 @@ use phalanx_base::Host;
 use zeroize::Zeroizing;
 
 /// The default port of a proxy whose URL has none.
-const PORT: u16 = 80;
+const DEFAULT_PORT: u16 = 80;
 
 /// The configured proxy and the destinations that bypass it.
 #[derive(Default)]
 pub(crate) struct Settings {
-    proxy: Option<Given>,
+    proxy: Option<ProxyUrl>,
     exceptions: Vec<Exception>,
 }
 
 /// A parsed proxy URL.
 #[derive(Clone)]
-pub(crate) struct Given {
+pub(crate) struct ProxyUrl {
     pub(crate) host: Host,
     pub(crate) port: u16,
     /// The user name and password for the proxy.
@@ -27,13 +27,13 @@ pub(crate) struct Given {
 /// An entry of `NO_PROXY`: a destination that is reached without the proxy.
 #[derive(Debug, PartialEq, Eq)]
 struct Exception {
-    what: Exempt,
+    hosts: HostPattern,
     /// The port that the entry is limited to, or `None` for all ports.
     port: Option<u16>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Exempt {
+enum HostPattern {
     All,
     /// A domain and all its subdomains.
     Domain(String),
@@ -46,30 +46,30 @@ impl Settings {
     ///
     /// # Errors
     /// Returns a message if the proxy URL is invalid. The message never contains the password.
-    pub(crate) fn read(variable: impl Fn(&str) -> Option<String>) -> Result<Self, String> {
-        let given = |small: &str| {
-            let said = variable(small).or_else(|| variable(&small.to_ascii_uppercase()));
-            said.map(|said| said.trim().to_owned()).filter(|said| !said.is_empty())
+    pub(crate) fn read(env: impl Fn(&str) -> Option<String>) -> Result<Self, String> {
+        let lookup = |lowercase: &str| {
+            let value = env(lowercase).or_else(|| env(&lowercase.to_ascii_uppercase()));
+            value.map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
         };
-        let Some(proxy) = given("https_proxy").map(Zeroizing::new) else { return Ok(Self::default()) };
-        let exceptions = given("no_proxy").unwrap_or_default();
+        let Some(proxy) = lookup("https_proxy").map(Zeroizing::new) else { return Ok(Self::default()) };
+        let exceptions = lookup("no_proxy").unwrap_or_default();
         let exceptions = exceptions.split([',', ' ']).filter_map(Exception::read).collect();
-        Ok(Self { proxy: Some(Given::read(&proxy)?), exceptions })
+        Ok(Self { proxy: Some(ProxyUrl::read(&proxy)?), exceptions })
     }
 
     /// Returns the proxy to use for `address`, whose host name is `name` if known. The local machine is
     /// always reached directly.
-    pub(crate) fn proxy_for(&self, name: Option<&str>, address: SocketAddr) -> Option<&Given> {
-        let is_here = match name {
+    pub(crate) fn proxy_for(&self, name: Option<&str>, address: SocketAddr) -> Option<&ProxyUrl> {
+        let is_local = match name {
             Some(name) => name == "localhost" || name.ends_with(".localhost"),
             None => address.ip().is_loopback(),
         };
         let is_exempt = self.exceptions.iter().any(|exception| exception.covers(name, address));
-        self.proxy.as_ref().filter(|_| !is_here && !is_exempt)
+        self.proxy.as_ref().filter(|_| !is_local && !is_exempt)
     }
 }
 
-impl Given {
+impl ProxyUrl {
     /// Parses `[http://][USER[:PASSWORD]@]HOST[:PORT][/]`.
     fn read(text: &str) -> Result<Self, String> {
         let rest = match text.split_once("://") {
@@ -82,25 +82,25 @@ impl Given {
             }
         };
         let rest = rest.split_once('/').map_or(rest, |(authority, _)| authority);
-        let (user, place) = match rest.rsplit_once('@') {
+        let (user, host_port) = match rest.rsplit_once('@') {
             None => (None, rest),
-            Some((user, place)) => {
+            Some((user, host_port)) => {
                 let (user, password) = user.split_once(':').unwrap_or((user, ""));
-                (Some((decoded(user), Zeroizing::new(decoded(password)))), place)
+                (Some((percent_decode(user), Zeroizing::new(percent_decode(password)))), host_port)
             }
         };
-        let after_host = place.rfind(']').map_or(0, |bracket| bracket + 1);
-        let (host, port) = match place[after_host..].split_once(':') {
-            None => (place, Some(PORT)),
-            Some((rest, port)) => (&place[..after_host + rest.len()], port.parse().ok()),
+        let after_host = host_port.rfind(']').map_or(0, |bracket| bracket + 1);
+        let (host, port) = match host_port[after_host..].split_once(':') {
+            None => (host_port, Some(DEFAULT_PORT)),
+            Some((rest, port)) => (&host_port[..after_host + rest.len()], port.parse().ok()),
         };
-        let wrong = || "HTTPS_PROXY has an invalid host or port; use http://HOST:PORT".to_owned();
-        Ok(Self { host: host.parse().map_err(|_| wrong())?, port: port.ok_or_else(wrong)?, user })
+        let invalid = || "HTTPS_PROXY has an invalid host or port; use http://HOST:PORT".to_owned();
+        Ok(Self { host: host.parse().map_err(|_| invalid())?, port: port.ok_or_else(invalid)?, user })
     }
 }
 
 /// Decodes percent-encoding, such as `%20` for a space.
-fn decoded(text: &str) -> String {
+fn percent_decode(text: &str) -> String {
     let (mut bytes, mut rest) = (Vec::with_capacity(text.len()), text.as_bytes());
     while let Some((first, others)) = rest.split_first() {
         let digits = others.first_chunk::<2>().filter(|_| *first == b'%');
@@ -116,10 +116,10 @@ impl Exception {
     /// Parses a host name, IP address or network, with an optional port. Returns `None` for anything else.
     fn read(text: &str) -> Option<Self> {
         if text == "*" {
-            return Some(Self { what: Exempt::All, port: None });
+            return Some(Self { hosts: HostPattern::All, port: None });
         }
-        if let Some(what) = network(text) {
-            return Some(Self { what, port: None });
+        if let Some(hosts) = network(text) {
+            return Some(Self { hosts, port: None });
         }
         let (host, port) = match text.rsplit_once(':') {
             Some((host, port)) => (host, Some(port.parse().ok()?)),
@@ -127,39 +127,41 @@ impl Exception {
         };
         let host = host.trim_start_matches('[').trim_end_matches(']');
         let domain = host.trim_start_matches("*.").trim_matches('.').to_ascii_lowercase();
-        let what = network(host).or((!domain.is_empty()).then_some(Exempt::Domain(domain)))?;
-        Some(Self { what, port })
+        let hosts = network(host).or((!domain.is_empty()).then_some(HostPattern::Domain(domain)))?;
+        Some(Self { hosts, port })
     }
 
     fn covers(&self, name: Option<&str>, address: SocketAddr) -> bool {
-        let is_covered = match &self.what {
-            Exempt::All => true,
-            Exempt::Domain(domain) => name.is_some_and(|name| {
+        let is_covered = match &self.hosts {
+            HostPattern::All => true,
+            HostPattern::Domain(domain) => name.is_some_and(|name| {
                 name.strip_suffix(domain.as_str()).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
             }),
-            Exempt::Network(network, bits) => shares(*network, address.ip().to_canonical(), *bits),
+            HostPattern::Network(network, bits) => {
+                shares_prefix(*network, address.ip().to_canonical(), *bits)
+            }
         };
         is_covered && self.port.is_none_or(|port| port == address.port())
     }
 }
 
 /// Parses an IP address or a network, such as `10.0.0.1` or `10.0.0.0/8`.
-fn network(text: &str) -> Option<Exempt> {
+fn network(text: &str) -> Option<HostPattern> {
     let (ip, bits) = text.split_once('/').map_or((text, None), |(ip, bits)| (ip, Some(bits)));
     let ip: IpAddr = ip.parse().ok()?;
     let bits_max = if ip.is_ipv4() { 32 } else { 128 };
     let bits = bits.map_or(Some(bits_max), |bits| bits.parse().ok().filter(|bits| *bits <= bits_max))?;
-    Some(Exempt::Network(ip, bits))
+    Some(HostPattern::Network(ip, bits))
 }
 
 /// Returns whether two addresses are of the same family and share their first `bits` bits.
-fn shares(one: IpAddr, other: IpAddr, bits: u8) -> bool {
-    let differing = match (one, other) {
+fn shares_prefix(one: IpAddr, other: IpAddr, bits: u8) -> bool {
+    let common_bits = match (one, other) {
         (IpAddr::V4(one), IpAddr::V4(other)) => (u32::from(one) ^ u32::from(other)).leading_zeros(),
         (IpAddr::V6(one), IpAddr::V6(other)) => (u128::from(one) ^ u128::from(other)).leading_zeros(),
         _ => return false,
     };
-    differing >= u32::from(bits)
+    common_bits >= u32::from(bits)
 }
 
 #[cfg(test)]
@@ -177,10 +179,10 @@ mod tests {
     }
 
     #[test]
-    fn proxies_are_read_as_they_are_written() {
+    fn proxy_urls_are_parsed() {
         let shown = |text: &str| {
             let settings = read(text, "").unwrap();
-            let Given { host, port, user } = settings.proxy.unwrap();
+            let ProxyUrl { host, port, user } = settings.proxy.unwrap();
             (format!("{host}:{port}"), user.map(|(user, password)| format!("{user} {}", *password)))
         };
         assert_eq!(shown("proxy.corp:3128"), ("proxy.corp:3128".to_owned(), None));
@@ -201,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn exceptions_and_this_machine_are_reached_directly() {
+    fn no_proxy_entries_and_localhost_bypass_the_proxy() {
         let exceptions = "localhost, .corp.example,*.lan,10.0.0.0/8,192.168.1.7,[fd00::7]:443,media.example:7000,1.2.3.4/33,fd11::/16";
         let settings = read("p:1", exceptions).unwrap();
         let goes_direct = |name, address: &str| settings.proxy_for(name, address.parse().unwrap()).is_none();
@@ -236,7 +238,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_is_read_or_refused(proxy in "\\PC{0,40}|[a-z:/@%0-9.\\[\\]]{0,30}", exceptions in "\\PC{0,40}|[a-z:/.,0-9*\\[\\]]{0,30}") {
+        fn arbitrary_settings_do_not_panic(proxy in "\\PC{0,40}|[a-z:/@%0-9.\\[\\]]{0,30}", exceptions in "\\PC{0,40}|[a-z:/.,0-9*\\[\\]]{0,30}") {
             let _ = read(&proxy, &exceptions).map(|settings| {
                 settings.proxy_for(Some("a.b"), "10.0.0.1:1".parse().unwrap()).is_some()
             });

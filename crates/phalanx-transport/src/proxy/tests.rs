@@ -14,8 +14,8 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::LazyConfigAcceptor;
 
 use super::*;
+use crate::faulty_network::FaultyNetwork;
 use crate::http_head::read_head;
-use crate::liar::Liar;
 use crate::network::{Connecting, Network, Tcp, TcpListener, UdpSocket};
 use crate::network_tokio::{TokioNetwork, find_proxy};
 use crate::tls::{ALPN_HTTP, Tls};
@@ -24,12 +24,12 @@ use crate::{
 };
 
 /// How long a server may take to start on a machine that is busy with other tests.
-const PATIENCE: Duration = Duration::from_secs(20);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A network that blocks UDP, together with its proxy settings.
 #[derive(Clone)]
-struct Strict {
-    liar: Liar,
+struct RestrictedNetwork {
+    udp: FaultyNetwork,
     rules: Arc<Mutex<Rules>>,
     /// The ports to which TCP connections were attempted.
     connected: Arc<Mutex<Vec<u16>>>,
@@ -45,11 +45,11 @@ struct Rules {
     open: Option<u16>,
 }
 
-impl Strict {
+impl RestrictedNetwork {
     fn new(rules: Rules) -> Self {
-        let liar = Liar::new();
-        liar.mute();
-        Self { liar, rules: Arc::new(Mutex::new(rules)), connected: Arc::default() }
+        let udp = FaultyNetwork::new();
+        udp.block();
+        Self { udp, rules: Arc::new(Mutex::new(rules)), connected: Arc::default() }
     }
 
     /// Returns rules under which only the proxy on `port` is reachable. `user` is the `USER:PASSWORD@` prefix
@@ -59,9 +59,9 @@ impl Strict {
     }
 }
 
-impl Network for Strict {
+impl Network for RestrictedNetwork {
     fn bind(&self, listen: SocketAddr) -> io::Result<Arc<dyn UdpSocket>> {
-        self.liar.bind(listen)
+        self.udp.bind(listen)
     }
 
     fn tcp(&self) -> Option<Arc<dyn Tcp>> {
@@ -69,7 +69,7 @@ impl Network for Strict {
     }
 }
 
-impl Tcp for Strict {
+impl Tcp for RestrictedNetwork {
     fn listen(&self, listen: SocketAddr) -> io::Result<Box<dyn TcpListener>> {
         TokioNetwork.tcp().unwrap().listen(listen)
     }
@@ -94,14 +94,14 @@ impl Tcp for Strict {
 }
 
 /// Creates two nodes of one cluster. The first is on `network` and knows the second as `stack_control.test`.
-fn nodes(network: &Strict) -> (Endpoint, Endpoint) {
+fn nodes(network: &RestrictedNetwork) -> (Endpoint, Endpoint) {
     let secret = Secret::generate(&SystemEntropy::new());
     let bind = |name, network: &dyn Network| {
         let boot = Boot { node: NodeId::new(name).unwrap(), generation: Generation::from_u64(1) };
         let local = LocalNode { cluster: "media".into(), boot, role: Role::Control };
-        let (here, seams) = ("127.0.0.1:0".parse().unwrap(), Seams { network, ..Seams::real() });
+        let (listen_addr, seams) = ("127.0.0.1:0".parse().unwrap(), Seams { network, ..Seams::real() });
         let config = EndpointConfig::default();
-        Endpoint::bind(config, local, (&secret).into(), here, &seams, Arc::new(AdmitAll)).unwrap()
+        Endpoint::bind(config, local, (&secret).into(), listen_addr, &seams, Arc::new(AdmitAll)).unwrap()
     };
     let (a, b) = (bind("a", network), bind("b", &TokioNetwork));
     a.host_names().note(b.local_addr().ip(), &"stack_control.test.".parse().unwrap());
@@ -133,7 +133,7 @@ async fn listen() -> (TokioListener, u16) {
 struct Squid {
     child: Child,
     port: u16,
-    _folder: tempfile::TempDir,
+    _directory: tempfile::TempDir,
 }
 
 impl Drop for Squid {
@@ -147,9 +147,9 @@ impl Drop for Squid {
 impl Squid {
     /// Starts a Squid that allows the user `aladdin` to connect to the port `open`.
     async fn start(open: u16) -> Self {
-        let folder = tempfile::Builder::new().permissions(world_readable()).tempdir().unwrap();
+        let directory = tempfile::Builder::new().permissions(world_readable()).tempdir().unwrap();
         let (_, port) = listen().await;
-        let path = |name: &str| folder.path().join(name).display().to_string();
+        let path = |name: &str| directory.path().join(name).display().to_string();
         fs::write(path("hosts"), "127.0.0.1 stack_control.test\n").unwrap();
         // The password is `open sesame`.
         fs::write(path("users"), "aladdin:$apr1$phalanx1$s/WRioOXt1GLBAdU6KZ/u.\n").unwrap();
@@ -160,7 +160,7 @@ impl Squid {
              pid_filename none\nnetdb_filename none\npinger_enable off\nshutdown_lifetime 0 seconds\ncoredump_dir {}\n",
             path("hosts"),
             path("users"),
-            folder.path().display(),
+            directory.path().display(),
         );
         fs::write(path("squid.conf"), configuration).unwrap();
         let mut command = Command::new("/usr/sbin/squid");
@@ -170,13 +170,13 @@ impl Squid {
                 "cannot start squid: {error}; install the Debian package squid, as `cargo xtask test` does"
             )
         });
-        let squid = Self { child, port, _folder: folder };
+        let squid = Self { child, port, _directory: directory };
         let listens = async {
             while TcpStream::connect(("127.0.0.1", port)).await.is_err() {
                 sleep(Duration::from_millis(20)).await;
             }
         };
-        timeout(PATIENCE, listens).await.expect("squid starts listening");
+        timeout(STARTUP_TIMEOUT, listens).await.expect("squid starts listening");
         squid
     }
 }
@@ -187,14 +187,14 @@ fn world_readable() -> fs::Permissions {
 }
 
 #[tokio::test]
-async fn squid_lets_a_link_through_for_a_user_that_it_knows() {
-    let network = Strict::new(Rules::default());
+async fn squid_tunnels_a_link_for_an_authenticated_user() {
+    let network = RestrictedNetwork::new(Rules::default());
     let (a, b) = nodes(&network);
     let squid = Squid::start(b.local_addr().port()).await;
-    let refused = async |user: &str, address: SocketAddr, part: &str| {
-        *network.rules.lock().unwrap() = Strict::behind(squid.port, user);
+    let refused = async |user: &str, address: SocketAddr, expected: &str| {
+        *network.rules.lock().unwrap() = RestrictedNetwork::behind(squid.port, user);
         let error = a.dial_over(address, TransportKind::WebSocket).await.unwrap_err().to_string();
-        assert!(error.contains(part) && !error.contains("secret-1"), "{part}: {error}");
+        assert!(error.contains(expected) && !error.contains("secret-1"), "{expected}: {error}");
     };
     refused("", b.local_addr(), "requires authentication").await;
     refused("aladdin:secret-1@", b.local_addr(), "rejected the user name and password").await;
@@ -229,9 +229,9 @@ async fn proxy(answer: &'static str, after: Duration) -> u16 {
 }
 
 #[tokio::test]
-async fn a_slow_proxy_has_the_time_of_a_whole_dial_though_others_were_tried_before() {
+async fn slow_proxy_gets_a_full_dial_timeout_after_other_transports() {
     let port = proxy("HTTP/1.1 200 OK\r\n\r\n", Duration::from_millis(2_500)).await;
-    let (a, b) = nodes(&Strict::new(Strict::behind(port, "")));
+    let (a, b) = nodes(&RestrictedNetwork::new(RestrictedNetwork::behind(port, "")));
     let begin = Instant::now();
     let link = dial(&a, &b).await.unwrap();
     assert_eq!(link.transport(), Some(TransportKind::WebSocket));
@@ -239,33 +239,34 @@ async fn a_slow_proxy_has_the_time_of_a_whole_dial_though_others_were_tried_befo
 }
 
 #[tokio::test]
-async fn a_silent_proxy_is_named_before_the_dial_is_given_up() {
+async fn unresponsive_proxy_is_named_in_the_dial_error() {
     let port = proxy("", Duration::from_secs(60)).await;
-    let (a, b) = nodes(&Strict::new(Strict::behind(port, "")));
+    let (a, b) = nodes(&RestrictedNetwork::new(RestrictedNetwork::behind(port, "")));
     let error = a.dial_over(b.local_addr(), TransportKind::WebSocket).await.unwrap_err().to_string();
     assert!(error.contains(&format!("127.0.0.1:{port} has not answered")), "{error}");
 }
 
 #[tokio::test]
-async fn exceptions_and_a_proxy_that_refuses_leave_the_direct_way() {
+async fn no_proxy_entry_or_refusing_proxy_falls_back_to_direct_connection() {
     let port = proxy("HTTP/1.1 403 Forbidden\r\n\r\n", Duration::ZERO).await;
-    for (exceptions, is_asked) in [("", true), ("a.b,.test", false)] {
-        let rules = Rules { exceptions: exceptions.to_owned(), open: None, ..Strict::behind(port, "") };
-        let network = Strict::new(rules);
+    for (exceptions, uses_proxy) in [("", true), ("a.b,.test", false)] {
+        let rules =
+            Rules { exceptions: exceptions.to_owned(), open: None, ..RestrictedNetwork::behind(port, "") };
+        let network = RestrictedNetwork::new(rules);
         let (a, b) = nodes(&network);
         let (link, _accepted) =
             tokio::join!(a.dial_over(b.local_addr(), TransportKind::WebSocket), b.accept());
         assert!(link.is_ok(), "{link:?}");
-        assert_eq!(network.connected.lock().unwrap().contains(&port), is_asked);
+        assert_eq!(network.connected.lock().unwrap().contains(&port), uses_proxy);
     }
 }
 
 #[tokio::test]
-async fn websocket_says_the_name_of_its_peer_and_of_an_address_nothing() {
+async fn websocket_sends_sni_for_host_names_only() {
     let listener = TokioListener::bind("0.0.0.0:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     let tls = Tls::new(&TlsProvider::ring(), &SystemEntropy::new()).unwrap().over_tcp.server(&[ALPN_HTTP]);
-    let (a, _) = nodes(&Strict::new(Rules::default()));
+    let (a, _) = nodes(&RestrictedNetwork::new(Rules::default()));
     for (ip, name, host) in [
         ([127, 0, 0, 1], Some("stack_control.test"), format!("\r\nHost: stack_control.test:{port}\r\n")),
         ([127, 0, 0, 2], None, format!("\r\nHost: 127.0.0.2:{port}\r\n")),

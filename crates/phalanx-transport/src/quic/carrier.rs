@@ -14,13 +14,13 @@ use quinn::{Connection, ConnectionError, RecvStream, SendDatagramError, SendStre
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use crate::annex::{Annex, SIGNAL, handle_signal};
+use crate::auth::bulk::{KEY_BYTES, KEY_LABEL, Name};
+use crate::bulk::{BulkSlot, SIGNAL, handle_signal};
 use crate::canonical::canonical;
 use crate::close::{CloseReason, LinkLost};
-use crate::evidence::quiet::Quiet;
+use crate::evidence::idle::IdleTracker;
 use crate::link_error::{DatagramError, StreamError};
 use crate::mux::carrier::Halves;
-use crate::prove::annex::{KEY_BYTES, KEY_LABEL, Name};
 use crate::quic::lost::link_lost;
 use crate::quic::outgoing::OutgoingStreams;
 use crate::traffic::priority;
@@ -34,22 +34,22 @@ const UNKNOWN_LANE: u32 = 1;
 pub(crate) struct QuicCarrier {
     connection: Connection,
     /// The reason why this end closes the connection, which quinn does not retain.
-    ending: OnceLock<Ending>,
+    closing: OnceLock<LocalClose>,
     outgoing: OutgoingStreams,
     endpoint_closed: Arc<OnceLock<CloseReason>>,
     arrivals: Mutex<Arrivals>,
-    quiet: SyncMutex<Quiet>,
+    idle_tracker: SyncMutex<IdleTracker>,
     hints: AtomicU64,
-    annex: Annex,
+    bulk: BulkSlot,
 }
 
 /// The reasons recorded when this end closes a link.
 #[derive(Debug)]
-struct Ending {
+struct LocalClose {
     /// The error reported to local callers.
     lost: LinkLost,
     /// The reason sent to the peer.
-    told: CloseReason,
+    peer_reason: CloseReason,
 }
 
 /// A stream that the peer has opened.
@@ -57,7 +57,7 @@ pub(crate) enum Arrival {
     /// A stream on the QUIC connection itself.
     Quic(Lane, SendStream, RecvStream),
     /// A stream on the link's bulk connection.
-    Annex(Halves),
+    Bulk(Halves),
 }
 
 /// The purpose of a QUIC stream, given by its first byte.
@@ -68,30 +68,30 @@ enum Purpose {
     Signal,
 }
 
-type Named = (Purpose, SendStream, RecvStream);
+type ClassifiedStream = (Purpose, SendStream, RecvStream);
 
 /// The incoming streams whose first byte has not arrived yet. They are read concurrently, so that one lost
 /// packet does not delay later streams. Bounded by the peer's stream limit.
 #[derive(Debug, Default)]
-struct Arrivals(FuturesUnordered<BoxFuture<'static, Option<Named>>>);
+struct Arrivals(FuturesUnordered<BoxFuture<'static, Option<ClassifiedStream>>>);
 
 impl QuicCarrier {
     pub(crate) fn new(
         connection: Connection,
         endpoint_closed: Arc<OnceLock<CloseReason>>,
-        annex: Annex,
+        bulk: BulkSlot,
     ) -> Self {
-        let (ending, outgoing, arrivals) = (OnceLock::new(), OutgoingStreams::default(), Mutex::default());
-        let quiet = SyncMutex::new(Quiet::default());
+        let (closing, outgoing, arrivals) = (OnceLock::new(), OutgoingStreams::default(), Mutex::default());
+        let idle_tracker = SyncMutex::new(IdleTracker::default());
         Self {
             connection,
-            ending,
+            closing,
             outgoing,
             endpoint_closed,
             arrivals,
-            quiet,
+            idle_tracker,
             hints: AtomicU64::new(0),
-            annex,
+            bulk,
         }
     }
 
@@ -104,25 +104,25 @@ impl QuicCarrier {
         &self.connection
     }
 
-    pub(crate) fn annex(&self) -> &Annex {
-        &self.annex
+    pub(crate) fn bulk(&self) -> &BulkSlot {
+        &self.bulk
     }
 
     /// Returns whether this end has closed the link or is closing it.
-    pub(crate) fn is_ending(&self) -> bool {
-        self.ending.get().is_some()
+    pub(crate) fn is_closing(&self) -> bool {
+        self.closing.get().is_some()
     }
 
     /// Derives the key for the bulk connection `name`. Only the two ends of this connection can derive it.
-    pub(crate) fn annex_key(&self, name: &Name) -> Option<[u8; KEY_BYTES]> {
+    pub(crate) fn bulk_key(&self, name: &Name) -> Option<[u8; KEY_BYTES]> {
         let mut key = [0; KEY_BYTES];
         self.connection.export_keying_material(&mut key, KEY_LABEL, name).ok()?;
         Some(key)
     }
 
     pub(crate) async fn open(&self, lane: Lane) -> Result<(SendStream, RecvStream), LinkLost> {
-        if let Some(ending) = self.ending.get() {
-            return Err(ending.lost.clone());
+        if let Some(closing) = self.closing.get() {
+            return Err(closing.lost.clone());
         }
         let (mut send, recv) = self.connection.open_bi().await.map_err(|error| self.lost(&error))?;
         // Fails only if the link is lost, which the write below reports.
@@ -139,22 +139,22 @@ impl QuicCarrier {
     pub(crate) async fn accept(self: &Arc<Self>) -> Result<Arrival, LinkLost> {
         let mut arrivals = self.arrivals.lock().await;
         loop {
-            if let Some(halves) = self.annex.pop_arrival() {
-                return Ok(Arrival::Annex(halves));
+            if let Some(halves) = self.bulk.pop_arrival() {
+                return Ok(Arrival::Bulk(halves));
             }
             tokio::select! {
                 biased;
-                Some(named) = arrivals.0.next(), if !arrivals.0.is_empty() => match named {
+                Some(classified) = arrivals.0.next(), if !arrivals.0.is_empty() => match classified {
                     Some((Purpose::Lane(lane), send, recv)) => return Ok(Arrival::Quic(lane, send, recv)),
                     Some((Purpose::Signal, send, recv)) => handle_signal(self, (send, recv)),
                     None => {}
                 },
-                () = self.annex.arrived() => {}
+                () = self.bulk.arrived() => {}
                 opened = self.connection.accept_bi() => match opened {
                     Ok((send, recv)) => arrivals.0.push(Box::pin(read_purpose(send, recv))),
                     // Streams that arrived on the bulk connection before the link was lost are still
                     // accepted.
-                    Err(_) if self.annex.may_arrive() => self.annex.arrived().await,
+                    Err(_) if self.bulk.may_arrive() => self.bulk.arrived().await,
                     Err(error) => return Err(self.lost(&error)),
                 }
             }
@@ -195,7 +195,7 @@ impl QuicCarrier {
     }
 
     /// Counts an ICMP hint that the peer's port is closed.
-    pub(crate) fn note_hint(&self) {
+    pub(crate) fn record_hint(&self) {
         self.hints.fetch_add(1, Ordering::Relaxed);
     }
 
@@ -210,8 +210,8 @@ impl QuicCarrier {
     }
 
     /// Locks the link's idle tracker. Poisoning is ignored because no code that holds the lock can panic.
-    pub(crate) fn quiet(&self) -> MutexGuard<'_, Quiet> {
-        self.quiet.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn idle_tracker(&self) -> MutexGuard<'_, IdleTracker> {
+        self.idle_tracker.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn round_trip(&self) -> Duration {
@@ -228,20 +228,20 @@ impl QuicCarrier {
     }
 
     pub(crate) fn close(&self, reason: CloseReason) {
-        self.end(|| Ending { lost: LinkLost::ClosedHere(reason.clone()), told: reason });
+        self.end(|| LocalClose { lost: LinkLost::ClosedHere(reason.clone()), peer_reason: reason });
     }
 
     /// Closes the link because the peer's process is dead. If the peer is alive after all, it receives
     /// [`CloseReason::PresumedGone`].
     pub(crate) fn process_gone(&self) {
-        self.end(|| Ending { lost: LinkLost::ProcessGone, told: CloseReason::PresumedGone });
+        self.end(|| LocalClose { lost: LinkLost::ProcessGone, peer_reason: CloseReason::PresumedGone });
     }
 
     /// Finishes all streams, waits up to `limit` until the peer has received their data, and closes the link.
     /// Returns whether the flush completed. The link is also closed if the future is dropped.
     pub(crate) async fn close_flushed(&self, reason: CloseReason, limit: Duration) -> bool {
-        struct CloseAtLast<'a>(&'a QuicCarrier);
-        impl Drop for CloseAtLast<'_> {
+        struct CloseOnDrop<'a>(&'a QuicCarrier);
+        impl Drop for CloseOnDrop<'_> {
             fn drop(&mut self) {
                 // This reason is ignored, because the real one has already been recorded.
                 self.0.close(CloseReason::Dropped);
@@ -250,26 +250,27 @@ impl QuicCarrier {
         if self.connection.close_reason().is_some() {
             return false;
         }
-        let ending =
-            self.ending.get_or_init(|| Ending { lost: LinkLost::ClosedHere(reason.clone()), told: reason });
-        let _close = CloseAtLast(self);
-        let annex = async {
-            match self.annex.current().filter(|mux| mux.close_reason().is_none()) {
-                Some(mux) => mux.close_flushed(ending.told.clone(), limit).await,
+        let closing = self
+            .closing
+            .get_or_init(|| LocalClose { lost: LinkLost::ClosedHere(reason.clone()), peer_reason: reason });
+        let _close = CloseOnDrop(self);
+        let flush_bulk = async {
+            match self.bulk.current().filter(|mux| mux.close_reason().is_none()) {
+                Some(mux) => mux.close_flushed(closing.peer_reason.clone(), limit).await,
                 None => true,
             }
         };
-        let flushed = timeout(limit, async { tokio::join!(self.outgoing.finish_all(), annex) }).await;
+        let flushed = timeout(limit, async { tokio::join!(self.outgoing.finish_all(), flush_bulk) }).await;
         matches!(flushed, Ok((true, true)))
     }
 
-    fn end(&self, ending: impl FnOnce() -> Ending) {
+    fn end(&self, closing: impl FnOnce() -> LocalClose) {
         if self.connection.close_reason().is_none() {
-            let told = &self.ending.get_or_init(ending).told;
-            let (code, detail) = told.encode();
+            let peer_reason = &self.closing.get_or_init(closing).peer_reason;
+            let (code, detail) = peer_reason.encode();
             self.connection.close(code.into(), detail);
-            if let Some(annex) = self.annex.current() {
-                annex.close(told.clone());
+            if let Some(bulk) = self.bulk.current() {
+                bulk.close(peer_reason.clone());
             }
         }
     }
@@ -285,7 +286,7 @@ impl QuicCarrier {
 
     /// Converts an error of a stream on the bulk connection for the caller, distinguishing the loss of the
     /// link from the loss of the bulk connection alone.
-    pub(crate) fn annex_error(&self, error: StreamError) -> StreamError {
+    pub(crate) fn bulk_error(&self, error: StreamError) -> StreamError {
         match (error, self.close_reason()) {
             (StreamError::Link(_), Some(lost)) => StreamError::Link(lost),
             // The peer is closing the link, and the close arrived on the bulk connection first.
@@ -301,8 +302,8 @@ impl QuicCarrier {
         match error {
             ConnectionError::LocallyClosed => {
                 let by_endpoint = || self.endpoint_closed.get().cloned().map(LinkLost::ClosedHere);
-                let ending = self.ending.get().map(|ending| ending.lost.clone()).or_else(by_endpoint);
-                ending.unwrap_or(LinkLost::ClosedHere(CloseReason::Dropped))
+                let closing = self.closing.get().map(|closing| closing.lost.clone()).or_else(by_endpoint);
+                closing.unwrap_or(LinkLost::ClosedHere(CloseReason::Dropped))
             }
             error => link_lost(error),
         }
@@ -319,7 +320,7 @@ impl Drop for QuicCarrier {
 
 /// Reads the first byte of a stream to learn its purpose. Returns `None` if the stream is empty or this
 /// version does not know the code.
-async fn read_purpose(mut send: SendStream, mut recv: RecvStream) -> Option<Named> {
+async fn read_purpose(mut send: SendStream, mut recv: RecvStream) -> Option<ClassifiedStream> {
     let mut code = [0];
     recv.read_exact(&mut code).await.ok()?;
     if code[0] == SIGNAL {

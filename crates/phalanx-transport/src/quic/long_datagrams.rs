@@ -14,13 +14,13 @@ pub(crate) const LONG_DATAGRAM_BYTES: u16 = 6_400;
 
 /// The maximum UDP payload over IPv4. No physical network carries it unfragmented, so a path that does is
 /// local to this machine.
-const WHOLE_DATAGRAM_BYTES: usize = 65_507;
+const UDP_PAYLOAD_BYTES_MAX: usize = 65_507;
 
 /// The number of large datagrams needed to cover one coalesced receive, which is at most 64 KiB.
 pub(crate) const SEGMENTS_MAX: usize = 1 + (1 << 16) / LONG_DATAGRAM_BYTES as usize;
 
 /// The quinn client and server configurations for one initial MTU.
-pub(crate) struct Ends {
+pub(crate) struct ConfigPair {
     pub(crate) client: ClientConfig,
     pub(crate) server: Arc<ServerConfig>,
 }
@@ -30,28 +30,28 @@ pub(crate) struct LongDatagrams {
     pub(crate) socket: Arc<Adapter>,
     /// The settings for loopback, which start at the large size. The MTU is known there, and a probe costs as
     /// much as a handshake.
-    pub(crate) at_once: Ends,
+    pub(crate) loopback: ConfigPair,
     /// The settings for a network, which probe for the size because the path MTU may be smaller than the
     /// first hop's.
-    pub(crate) searching: Ends,
+    pub(crate) probing: ConfigPair,
 }
 
 impl LongDatagrams {
-    fn fitting(&self, towards: SocketAddr) -> Option<&Ends> {
+    fn configs_for(&self, towards: SocketAddr) -> Option<&ConfigPair> {
         match self.socket.datagram_bytes_max(towards)? {
-            WHOLE_DATAGRAM_BYTES.. => Some(&self.at_once),
-            bytes if bytes >= LONG_DATAGRAM_BYTES.into() => Some(&self.searching),
+            UDP_PAYLOAD_BYTES_MAX.. => Some(&self.loopback),
+            bytes if bytes >= LONG_DATAGRAM_BYTES.into() => Some(&self.probing),
             _ => None,
         }
     }
 
     /// Returns the client configuration for dialling `towards`, or `None` if the default one applies.
     pub(crate) fn client(&self, towards: SocketAddr) -> Option<ClientConfig> {
-        self.fitting(towards).map(|ends| ends.client.clone())
+        self.configs_for(towards).map(|configs| configs.client.clone())
     }
 
     /// Returns the server configuration for a dialler at `towards`, or `None` if the default one applies.
     pub(crate) fn server(&self, towards: SocketAddr) -> Option<Arc<ServerConfig>> {
-        self.fitting(towards).map(|ends| ends.server.clone())
+        self.configs_for(towards).map(|configs| configs.server.clone())
     }
 }

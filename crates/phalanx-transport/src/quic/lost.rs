@@ -2,7 +2,7 @@
 
 use quinn::{ConnectionError, TransportErrorCode, VarInt};
 
-use crate::close::{CloseReason, LinkLost, readable};
+use crate::close::{CloseReason, LinkLost, sanitize};
 use crate::dial_error::DialError;
 
 /// Converts quinn's error for a connection that this end did not close deliberately.
@@ -15,7 +15,7 @@ pub(crate) fn link_lost(error: &ConnectionError) -> LinkLost {
         ConnectionError::TimedOut => LinkLost::TimedOut,
         ConnectionError::Reset => LinkLost::Reset,
         // The text includes data from the peer, which may be unauthenticated.
-        error => LinkLost::Carrier(readable(error.to_string().as_bytes())),
+        error => LinkLost::Carrier(sanitize(error.to_string().as_bytes())),
     }
 }
 
@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_stranger_writes_lines_into_the_log() {
+    fn peer_close_reason_cannot_inject_log_lines() {
         let close = quinn::ConnectionClose {
             error_code: TransportErrorCode::NO_ERROR,
             frame_type: None,

@@ -59,9 +59,9 @@ impl Outgoing {
     }
 
     /// Returns whether the peer has received all data or has stopped the stream.
-    fn is_over(&self) -> bool {
-        let over = self.stream().stopped();
-        over.now_or_never().is_some()
+    fn is_done(&self) -> bool {
+        let stopped = self.stream().stopped();
+        stopped.now_or_never().is_some()
     }
 }
 
@@ -85,7 +85,7 @@ impl OutgoingStreams {
         let stream = Arc::new(Outgoing { stream: Mutex::new(stream), is_reset: SetOnce::new() });
         let mut table = self.table();
         if table.streams.len() >= table.sweep_at {
-            table.streams.retain(|stream| !stream.is_over());
+            table.streams.retain(|stream| !stream.is_done());
             table.sweep_at = (2 * table.streams.len()).max(SWEEP_MIN);
         }
         table.streams.push(stream.clone());

@@ -12,18 +12,18 @@ use quinn::{
 use ring::{hkdf, hmac};
 use tokio::time::Instant;
 
-use super::long_datagrams::{Ends, LONG_DATAGRAM_BYTES};
+use super::long_datagrams::{ConfigPair, LONG_DATAGRAM_BYTES};
 use crate::config::EndpointConfig;
-use crate::entropy::draw;
+use crate::entropy::random_bytes;
 use crate::handshake::End;
 use crate::tls::Tls;
 use crate::traffic::{DATAGRAM_BUFFER_BYTES, StreamsMax};
 
 /// The number of streams that an unauthenticated dialler may open: only the handshake stream.
-const STRANGER_STREAMS_MAX: u32 = 1;
+const UNAUTHENTICATED_STREAMS_MAX: u32 = 1;
 /// The receive window for an unauthenticated peer. Including [`DATAGRAM_BUFFER_BYTES`], all half-open
 /// handshakes together buffer at most 5 MiB.
-const STRANGER_WINDOW_BYTES: u32 = 16 * 1024;
+const UNAUTHENTICATED_WINDOW_BYTES: u32 = 16 * 1024;
 /// The receive window for all streams of an authenticated peer, enough for 1 Gbit/s with a 64 ms round trip.
 const PEER_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 /// The receive window of one stream. It is one eighth of the connection's window, so that no stream starves
@@ -51,7 +51,7 @@ pub(crate) struct Settings {
     pub(crate) client: quinn::ClientConfig,
     /// The client and server configurations for [`LongDatagrams`](super::long_datagrams::LongDatagrams):
     /// first for loopback, then for paths that need MTU probing.
-    pub(crate) long: [Ends; 2],
+    pub(crate) long: [ConfigPair; 2],
 }
 
 impl Settings {
@@ -65,17 +65,17 @@ impl Settings {
         reset_key: &[u8],
     ) -> Self {
         let (server, client) = (server(config, tls, &**entropy), client(config, role, tls, entropy));
-        let ends = |initial_bytes| {
+        let config_pair = |initial_bytes| {
             let long = |mut transport: TransportConfig| {
                 transport.initial_mtu(initial_bytes);
                 Arc::new(transport)
             };
             let (mut server, mut client) = (server.clone(), client.clone());
-            server.transport_config(long(acceptors(config, &long_discovery())));
-            client.transport_config(long(diallers(config, role, &long_discovery())));
-            Ends { client, server: Arc::new(server) }
+            server.transport_config(long(acceptor_transport(config, &long_discovery())));
+            client.transport_config(long(dialler_transport(config, role, &long_discovery())));
+            ConfigPair { client, server: Arc::new(server) }
         };
-        let long = [ends(LONG_DATAGRAM_BYTES), ends(INITIAL_DATAGRAM_BYTES)];
+        let long = [config_pair(LONG_DATAGRAM_BYTES), config_pair(INITIAL_DATAGRAM_BYTES)];
         let endpoint = endpoint(entropy, reset_key);
         Self { endpoint, server, client, long }
     }
@@ -85,7 +85,7 @@ fn endpoint(entropy: &Arc<dyn Entropy>, reset_key: &[u8]) -> quinn::EndpointConf
     let reset_key = hmac::Key::new(hmac::HMAC_SHA256, reset_key);
     let mut endpoint = quinn::EndpointConfig::new(Arc::new(reset_key));
     let ids = RandomIds(entropy.clone());
-    endpoint.cid_generator(move || Box::new(ids.clone())).rng_seed(Some(draw(&**entropy)));
+    endpoint.cid_generator(move || Box::new(ids.clone())).rng_seed(Some(random_bytes(&**entropy)));
     endpoint
         .max_udp_payload_size(LONG_DATAGRAM_BYTES)
         .expect("quinn accepts any payload size from 1,200 to 65,527 bytes");
@@ -93,28 +93,28 @@ fn endpoint(entropy: &Arc<dyn Entropy>, reset_key: &[u8]) -> quinn::EndpointConf
 }
 
 fn server(config: &EndpointConfig, tls: &Tls, entropy: &dyn Entropy) -> quinn::ServerConfig {
-    let token_key = hkdf::Salt::new(hkdf::HKDF_SHA256, &[]).extract(&draw::<64>(entropy));
+    let token_key = hkdf::Salt::new(hkdf::HKDF_SHA256, &[]).extract(&random_bytes::<64>(entropy));
     let mut server = quinn::ServerConfig::new(tls.server.clone(), Arc::new(token_key));
     let mut no_tokens = ValidationTokenConfig::default();
     no_tokens.sent(0).log(Arc::new(NoneTokenLog));
-    let (one, all) = WAITING_BYTES_MAX;
+    let (per_attempt, total) = WAITING_BYTES_MAX;
     server
-        .transport_config(Arc::new(acceptors(config, &usual_discovery())))
+        .transport_config(Arc::new(acceptor_transport(config, &default_discovery())))
         .validation_token_config(no_tokens)
         // Allow more than the wait queue holds, so that the queue decides what to evict, by source address.
         .max_incoming(2 * WAITING_MAX)
-        .incoming_buffer_size(one)
-        .incoming_buffer_size_total(all)
+        .incoming_buffer_size(per_attempt)
+        .incoming_buffer_size_total(total)
         .time_source(Arc::new(SinceStart(Instant::now())));
     server
 }
 
-fn acceptors(config: &EndpointConfig, discovery: &MtuDiscoveryConfig) -> TransportConfig {
+fn acceptor_transport(config: &EndpointConfig, discovery: &MtuDiscoveryConfig) -> TransportConfig {
     // The peer's role is not known yet. A dialling control node sends its own, more frequent keep-alives.
-    transport(config, STRANGER_STREAMS_MAX, config.worker_keep_alive_interval, discovery)
+    transport(config, UNAUTHENTICATED_STREAMS_MAX, config.worker_keep_alive_interval, discovery)
 }
 
-fn diallers(config: &EndpointConfig, role: Role, discovery: &MtuDiscoveryConfig) -> TransportConfig {
+fn dialler_transport(config: &EndpointConfig, role: Role, discovery: &MtuDiscoveryConfig) -> TransportConfig {
     let keep_alive_interval = match role {
         Role::Worker => config.worker_keep_alive_interval,
         Role::Control | Role::Operator => config.keep_alive_interval,
@@ -126,10 +126,10 @@ fn client(config: &EndpointConfig, role: Role, tls: &Tls, entropy: &Arc<dyn Entr
     let mut client = quinn::ClientConfig::new(tls.client.clone());
     let entropy = entropy.clone();
     client
-        .transport_config(Arc::new(diallers(config, role, &usual_discovery())))
+        .transport_config(Arc::new(dialler_transport(config, role, &default_discovery())))
         .token_store(Arc::new(NoneTokenStore))
         .initial_dst_cid_provider(Arc::new(move || {
-            ConnectionId::new(&draw::<FIRST_CONNECTION_ID_BYTES>(&*entropy))
+            ConnectionId::new(&random_bytes::<FIRST_CONNECTION_ID_BYTES>(&*entropy))
         }));
     client
 }
@@ -153,7 +153,7 @@ const MTU_CHANGE_MIN_BYTES: u16 = 127;
 /// settles on 1,361 bytes.
 const LONG_MTU_CHANGE_MIN_BYTES: u16 = 136;
 
-fn usual_discovery() -> MtuDiscoveryConfig {
+fn default_discovery() -> MtuDiscoveryConfig {
     let mut discovery = MtuDiscoveryConfig::default();
     discovery.minimum_change(MTU_CHANGE_MIN_BYTES);
     discovery
@@ -181,7 +181,7 @@ fn transport(
         .ack_frequency_config(Some(acknowledgements))
         .max_concurrent_bidi_streams(streams.into())
         .max_concurrent_uni_streams(0_u32.into())
-        .receive_window(STRANGER_WINDOW_BYTES.into())
+        .receive_window(UNAUTHENTICATED_WINDOW_BYTES.into())
         .stream_receive_window(STREAM_WINDOW_BYTES.into())
         .send_window(SEND_WINDOW_BYTES)
         .datagram_receive_buffer_size(Some(DATAGRAM_BUFFER_BYTES))
@@ -199,10 +199,15 @@ fn idle_timeout(wanted: Duration) -> IdleTimeout {
 /// Raises the window and stream limit for an authenticated peer. `signals_max` is the number of extra streams
 /// for negotiating a bulk connection. The acceptor also adds one for the handshake stream, which is still
 /// closing, because QUIC returns stream credit only once an eighth of the limit is free.
-pub(crate) fn widen(connection: &quinn::Connection, end: End, streams_max: StreamsMax, signals_max: u16) {
+pub(crate) fn raise_limits(
+    connection: &quinn::Connection,
+    end: End,
+    streams_max: StreamsMax,
+    signals_max: u16,
+) {
     let handshake = match end {
         End::Dialler => 0,
-        End::Acceptor => STRANGER_STREAMS_MAX,
+        End::Acceptor => UNAUTHENTICATED_STREAMS_MAX,
     };
     connection.set_receive_window(PEER_WINDOW_BYTES.into());
     let streams_max = u32::from(streams_max.theirs) + u32::from(signals_max) + handshake;
@@ -215,7 +220,7 @@ struct RandomIds(Arc<dyn Entropy>);
 
 impl ConnectionIdGenerator for RandomIds {
     fn generate_cid(&mut self) -> ConnectionId {
-        ConnectionId::new(&draw::<CONNECTION_ID_BYTES>(&*self.0))
+        ConnectionId::new(&random_bytes::<CONNECTION_ID_BYTES>(&*self.0))
     }
 
     fn cid_len(&self) -> usize {

@@ -105,18 +105,19 @@ impl AsyncUdpSocket for Adapter {
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
         let mut received = [Received::default(); BATCH_SIZE];
-        let room = buffers.len().min(meta.len()).min(BATCH_SIZE);
+        let batch_size = buffers.len().min(meta.len()).min(BATCH_SIZE);
         // A released socket never receives anything, so no waker is needed.
         let socket = self.socket();
         let Some(socket) = &*socket else { return Poll::Pending };
         self.poll_hints(socket, cx);
-        let count = match ready!(socket.poll_recv(cx, &mut buffers[..room], &mut received[..room])) {
-            Ok(count) => count.min(room),
-            Err(error) if passes(error.kind()) => {
-                return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
-            }
-            Err(error) => return Poll::Ready(Err(error)),
-        };
+        let count =
+            match ready!(socket.poll_recv(cx, &mut buffers[..batch_size], &mut received[..batch_size])) {
+                Ok(count) => count.min(batch_size),
+                Err(error) if is_transient(error.kind()) => {
+                    return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
+                }
+                Err(error) => return Poll::Ready(Err(error)),
+            };
         for (to, from) in meta.iter_mut().zip(&received).take(count) {
             // `RecvMeta` has platform-specific fields, so update it in place instead of constructing it.
             to.addr = from.source;
@@ -124,7 +125,7 @@ impl AsyncUdpSocket for Adapter {
             to.stride = from.segment_bytes;
             to.ecn = from.mark.map(code_point_of);
             to.dst_ip = from.destination;
-            self.evidence.heard_from(from.source);
+            self.evidence.packet_received(from.source);
         }
         Poll::Ready(Ok(count))
     }
@@ -149,7 +150,7 @@ impl AsyncUdpSocket for Adapter {
 }
 
 /// Returns whether an error is transient or concerns a single peer, rather than the socket.
-fn passes(kind: io::ErrorKind) -> bool {
+fn is_transient(kind: io::ErrorKind) -> bool {
     matches!(
         kind,
         io::ErrorKind::ConnectionRefused

@@ -18,7 +18,7 @@ use crate::traffic::StreamsMax;
 const SWEEP_MIN: usize = 64;
 /// The number of streams that each end may have open on a bulk connection, the same as a worker's limit over
 /// QUIC. Opening another one waits.
-const ANNEX_STREAMS_MAX: u16 = 256;
+const BULK_STREAMS_MAX: u16 = 256;
 
 /// A shared handle to an endpoint's TCP links and their I/O tasks. Clones are cheap.
 #[derive(Clone)]
@@ -87,9 +87,9 @@ impl TcpLinks {
     }
 
     /// Starts the bulk connection of a QUIC link. That link is responsible for closing it.
-    pub(crate) fn begin_annex(&self, io: Box<dyn ByteStream>, end: End, route: Route) -> Arc<MuxCarrier> {
+    pub(crate) fn begin_bulk(&self, io: Box<dyn ByteStream>, end: End, route: Route) -> Arc<MuxCarrier> {
         let keep_alive_interval = self.0.config.worker_keep_alive_interval;
-        let streams_max = StreamsMax { ours: ANNEX_STREAMS_MAX, theirs: ANNEX_STREAMS_MAX };
+        let streams_max = StreamsMax { ours: BULK_STREAMS_MAX, theirs: BULK_STREAMS_MAX };
         let (carrier, work) = self.drive(io, end, route, streams_max, keep_alive_interval);
         self.0.spawn.spawn_bulk(work);
         carrier

@@ -99,7 +99,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn all_bytes_come_in_order_however_they_are_sent_and_read(
+        fn bytes_arrive_in_order_for_any_write_and_read_sizes(
             sent in proptest::collection::vec(1_usize..20_000, 1..12),
             read in 1_usize..6_000,
         ) {

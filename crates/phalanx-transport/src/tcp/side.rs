@@ -25,25 +25,25 @@ use crate::host_names::HostNames;
 use crate::mux::carrier::Route;
 use crate::network::{ByteStream, Tcp, TcpListener};
 use crate::proxy;
-use crate::tls::{ALPN, ALPN_ANNEX, ALPN_HTTP, TlsOverTcp};
+use crate::tls::{ALPN, ALPN_BULK, ALPN_HTTP, TlsOverTcp};
 
 /// How long to wait after a failed accept, for example when the process has too many open files.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The default HTTPS port, which is omitted from the `Host` header.
 const HTTPS_PORT: u16 = 443;
 
 /// The timeout for a direct connection after the proxy has failed. It allows for one lost packet.
-const DIRECT_TIME_MAX: Duration = Duration::from_millis(1_500);
+const DIRECT_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// The combined timeout for the proxy and the direct fallback. This is below the dial timeout, so that the
 /// dial reports the proxy's error.
-const WAYS_TIME_MAX: Duration = Duration::from_millis(4_500);
+const PROXY_AND_DIRECT_TIMEOUT: Duration = Duration::from_millis(4_500);
 
 /// The purpose of an incoming TCP connection, which the dialler selects through ALPN.
 pub(crate) enum Purpose {
     Link,
-    Annex,
+    Bulk,
 }
 
 pub(crate) struct TcpSide {
@@ -54,7 +54,7 @@ pub(crate) struct TcpSide {
     server: Arc<ServerConfig>,
     client_tls: Arc<ClientConfig>,
     client_websocket: Arc<ClientConfig>,
-    client_annex: Arc<ClientConfig>,
+    client_bulk: Arc<ClientConfig>,
     entropy: Arc<dyn Entropy>,
     /// The host names under which peers were configured.
     pub(crate) names: HostNames,
@@ -71,11 +71,8 @@ impl TcpSide {
         entropy: Arc<dyn Entropy>,
         links: TcpLinks,
     ) -> Self {
-        let offered = [
-            (ALPN, config.listen_tls),
-            (ALPN_ANNEX, config.listen_tls),
-            (ALPN_HTTP, config.listen_websocket),
-        ];
+        let offered =
+            [(ALPN, config.listen_tls), (ALPN_BULK, config.listen_tls), (ALPN_HTTP, config.listen_websocket)];
         let offered: Vec<&[u8]> =
             offered.into_iter().filter(|(_, is_on)| *is_on).map(|(protocol, _)| protocol).collect();
         Self {
@@ -85,7 +82,7 @@ impl TcpSide {
             server: tls.server(&offered),
             client_tls: tls.client(ALPN),
             client_websocket: tls.client(ALPN_HTTP),
-            client_annex: tls.client(ALPN_ANNEX),
+            client_bulk: tls.client(ALPN_BULK),
             entropy,
             names: HostNames::default(),
             links,
@@ -109,7 +106,7 @@ impl TcpSide {
                 Some(Ok((io, remote))) => return (io, canonical(remote)),
                 Some(Err(error)) => {
                     tracing::debug!(%error, "cannot accept a TCP connection");
-                    sleep(ACCEPT_PAUSE).await;
+                    sleep(ACCEPT_BACKOFF).await;
                 }
                 None => pending().await,
             }
@@ -131,8 +128,8 @@ impl TcpSide {
         let (_, session) = stream.get_ref();
         let (exporter, protocol) = (export(&**session), session.alpn_protocol().map(<[u8]>::to_vec));
         match protocol.as_deref() {
-            Some(protocol @ (ALPN | ALPN_ANNEX)) => {
-                let purpose = if protocol == ALPN { Purpose::Link } else { Purpose::Annex };
+            Some(protocol @ (ALPN | ALPN_BULK)) => {
+                let purpose = if protocol == ALPN { Purpose::Link } else { Purpose::Bulk };
                 let route = Route { remote, transport: TransportKind::Tls };
                 Ok((purpose, Secured { io: Box::new(stream), exporter, route }))
             }
@@ -155,48 +152,52 @@ impl TcpSide {
         &self,
         address: SocketAddr,
         transport: TransportKind,
-        reached: &(dyn Fn() + Sync),
+        on_connected: &(dyn Fn() + Sync),
     ) -> Result<Secured, DialError> {
         let address = canonical(address);
         let route = Route { remote: address, transport };
         if transport == TransportKind::WebSocket {
-            return self.connect_web(route, reached).await;
+            return self.connect_web(route, on_connected).await;
         }
         let io = self.connect_tcp(address).await?;
-        reached();
+        on_connected();
         self.secure_as(route, io, server_name(None, address), &self.client_tls).await
     }
 
     /// Opens a TLS connection to a link's peer for use as the bulk connection.
-    pub(crate) async fn connect_annex(&self, remote: SocketAddr) -> Result<Secured, DialError> {
+    pub(crate) async fn connect_bulk(&self, remote: SocketAddr) -> Result<Secured, DialError> {
         let (route, io) = (Route { remote, transport: TransportKind::Tls }, self.connect_tcp(remote).await?);
-        self.secure_as(route, io, server_name(None, remote), &self.client_annex).await
+        self.secure_as(route, io, server_name(None, remote), &self.client_bulk).await
     }
 
     /// Connects over WebSocket as a browser would: by the peer's host name, and through this machine's proxy
     /// if it has one.
-    async fn connect_web(&self, route: Route, reached: &(dyn Fn() + Sync)) -> Result<Secured, DialError> {
+    async fn connect_web(
+        &self,
+        route: Route,
+        on_connected: &(dyn Fn() + Sync),
+    ) -> Result<Secured, DialError> {
         let address = route.remote;
-        let name = self.names.of(address.ip());
+        let name = self.names.get(address.ip());
         let host = match &name {
             Some(name) => name.clone(),
             None if address.is_ipv6() => format!("[{}]", address.ip()),
             None => address.ip().to_string(),
         };
-        let ends_at = Instant::now() + WAYS_TIME_MAX;
-        let io = match self.tunnel(name.as_deref(), &host, address, reached).await {
+        let deadline = Instant::now() + PROXY_AND_DIRECT_TIMEOUT;
+        let io = match self.tunnel(name.as_deref(), &host, address, on_connected).await {
             Ok(Some(io)) => io,
             Ok(None) => self.connect_tcp(address).await?,
             Err(why) => {
                 tracing::debug!(%address, %why, "cannot connect through the proxy; trying a direct connection");
                 // Some proxies only serve external hosts, even though `NO_PROXY` has no entry for internal
                 // ones.
-                let rest = ends_at.saturating_duration_since(Instant::now()).min(DIRECT_TIME_MAX);
+                let rest = deadline.saturating_duration_since(Instant::now()).min(DIRECT_TIMEOUT);
                 let direct = timeout(rest, self.connect_tcp(address)).await;
                 direct.ok().and_then(Result::ok).ok_or(DialError::Unreachable { address, why })?
             }
         };
-        reached();
+        on_connected();
         let server_name = server_name(name.as_deref(), address);
         let secured = self.secure_as(route, io, server_name, &self.client_websocket).await?;
         let Secured { mut io, exporter, route } = secured;
@@ -213,7 +214,7 @@ impl TcpSide {
         name: Option<&str>,
         host: &str,
         address: SocketAddr,
-        reached: &(dyn Fn() + Sync),
+        on_connected: &(dyn Fn() + Sync),
     ) -> Result<Option<Box<dyn ByteStream>>, String> {
         let found = self.tcp.web_proxy(name, address).await.map_err(|error| error.to_string())?;
         let Some(proxy) = found else { return Ok(None) };
@@ -221,7 +222,7 @@ impl TcpSide {
         for socket in proxy.sockets() {
             match self.tcp.connect(self.source(*socket), *socket).await {
                 Ok(mut io) => {
-                    reached();
+                    on_connected();
                     let target = format!("{host}:{}", address.port());
                     let opened = proxy::open(&mut io, &proxy, &target).await;
                     return opened.map(|()| Some(io)).map_err(|error| error.to_string());

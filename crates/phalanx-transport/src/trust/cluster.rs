@@ -69,7 +69,10 @@ impl ClusterId {
     /// The length of a cluster ID in bytes.
     pub const BYTES: usize = 16;
 
-    pub(super) fn of(cluster: &str, control_public: &[u8; KEY_BYTES]) -> Result<Self, ClusterNameError> {
+    pub(super) fn from_public_key(
+        cluster: &str,
+        control_public: &[u8; KEY_BYTES],
+    ) -> Result<Self, ClusterNameError> {
         check_name(cluster)?;
         Ok(Self(*expand(b"phalanx/1 cluster id", control_public, cluster.as_bytes())))
     }

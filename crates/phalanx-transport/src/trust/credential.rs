@@ -9,9 +9,9 @@ use ring::signature::{ED25519, Ed25519KeyPair, UnparsedPublicKey};
 use tokio::sync::watch;
 use zeroize::Zeroizing;
 
+use super::certificate::{Certificate, CertificateError, SignedCertificate, signed_bytes};
 use super::cluster::{ClusterId, ClusterNameError, LocalNode};
 use super::login::Login;
-use super::passport::{Passport, PassportError, SignedPassport, signed_bytes};
 use super::secret::{KEY_BYTES, Secret, WorkerCredential, expand, pair, public_key, reset_seed};
 
 /// The length of an Ed25519 signature.
@@ -28,10 +28,10 @@ const RESET_SALT: &[u8] = b"phalanx/1 stateless reset";
 /// A running node can switch keys with [`replace`](Self::replace), which affects all clones. During a secret
 /// rotation, a credential holds the keys of two secrets (see [`Secrets`](crate::Secrets)).
 #[derive(Clone)]
-pub struct Credential(pub(super) Arc<Live>);
+pub struct Credential(pub(super) Arc<SharedKeys>);
 
 /// The state shared by all clones of a credential: the replaceable keys and the fixed cluster identity.
-pub(super) struct Live {
+pub(super) struct SharedKeys {
     /// The keys of the cluster's first secret. The cluster ID is derived from their control public key.
     pub(super) first: Arc<Keys>,
     /// The keys of the current secret, followed by those of an older secret that is still valid.
@@ -42,7 +42,7 @@ pub(super) struct Live {
 pub(super) struct Keys {
     pub(super) control: Option<Ed25519KeyPair>,
     pub(super) worker: Option<Ed25519KeyPair>,
-    pub(super) holder: Option<Holder>,
+    pub(super) holder: Option<CertificateHolder>,
     pub(super) control_reset: Option<Zeroizing<[u8; KEY_BYTES]>>,
     /// The seed of the stateless reset key for all roles but control, including certificate holders.
     pub(super) worker_reset: Zeroizing<[u8; KEY_BYTES]>,
@@ -52,14 +52,14 @@ pub(super) struct Keys {
 }
 
 /// A certificate together with its holder's role and key pair.
-pub(super) struct Holder {
+pub(super) struct CertificateHolder {
     role: Role,
     pair: Ed25519KeyPair,
-    signed: SignedPassport,
+    signed: SignedCertificate,
 }
 
 impl Keys {
-    fn holder(&self, role: Role) -> Option<&Holder> {
+    fn holder(&self, role: Role) -> Option<&CertificateHolder> {
         self.holder.as_ref().filter(|holder| holder.role == role)
     }
 
@@ -90,7 +90,7 @@ impl Keys {
 impl Credential {
     fn new(keys: Keys) -> Self {
         let keys = Arc::new(keys);
-        Self::of(keys.clone(), Arc::new([keys]))
+        Self::from_keys(keys.clone(), Arc::new([keys]))
     }
 
     /// Returns the keys of the current secret.
@@ -109,8 +109,8 @@ impl Credential {
 
     /// Returns a copy that later replacements do not affect, so that a handshake finishes with the keys it
     /// started with.
-    pub(crate) fn of_now(&self) -> Self {
-        Self::of(self.0.first.clone(), self.all())
+    pub(crate) fn snapshot(&self) -> Self {
+        Self::from_keys(self.0.first.clone(), self.all())
     }
 
     /// Returns whether this credential can authenticate as `role`.
@@ -120,44 +120,56 @@ impl Credential {
     }
 
     /// Returns the certificate to present when authenticating as `role`, if any.
-    pub(crate) fn passport(&self, role: Role) -> Option<SignedPassport> {
+    pub(crate) fn certificate(&self, role: Role) -> Option<SignedCertificate> {
         self.keys().holder(role).map(|holder| holder.signed.clone())
     }
 
     /// Signs a certificate for the cluster named `cluster`.
     ///
     /// # Errors
-    /// Returns a [`PassportError`] if the certificate or cluster name is invalid, or if this is not a control
+    /// Returns a [`CertificateError`] if the certificate or cluster name is invalid, or if this is not a control
     /// node's credential.
-    pub fn issue(&self, cluster: &str, passport: &Passport) -> Result<SignedPassport, PassportError> {
-        self.issue_fields(cluster, passport.fields()?)
+    pub fn issue(
+        &self,
+        cluster: &str,
+        certificate: &Certificate,
+    ) -> Result<SignedCertificate, CertificateError> {
+        self.issue_fields(cluster, certificate.fields()?)
     }
 
     /// Like [`issue`](Self::issue), but signs arbitrary bytes. Intended for tests of certificate parsing.
     ///
     /// # Errors
-    /// Returns a [`PassportError`] if the cluster name is invalid or this is not a control node's credential.
+    /// Returns a [`CertificateError`] if the cluster name is invalid or this is not a control node's credential.
     #[doc(hidden)]
-    pub fn issue_fields(&self, cluster: &str, fields: Vec<u8>) -> Result<SignedPassport, PassportError> {
-        let now = self.of_now();
-        let signed = signed_bytes(cluster, &now.keys().control_public, &fields)?;
-        let signature = now.sign(Role::Control, &signed).ok_or(PassportError::NoKey)?;
-        Ok(SignedPassport::new(fields, &signature))
+    pub fn issue_fields(
+        &self,
+        cluster: &str,
+        fields: Vec<u8>,
+    ) -> Result<SignedCertificate, CertificateError> {
+        let snapshot = self.snapshot();
+        let signed = signed_bytes(cluster, &snapshot.keys().control_public, &fields)?;
+        let signature = snapshot.sign(Role::Control, &signed).ok_or(CertificateError::NoKey)?;
+        Ok(SignedCertificate::new(fields, &signature))
     }
 
     /// Verifies that a control node signed the certificate for this cluster, and decodes it. The caller must
     /// check its expiry.
     ///
     /// # Errors
-    /// Returns a [`PassportError`] if the signature or the contents are invalid.
-    pub fn read_passport(&self, cluster: &str, signed: &SignedPassport) -> Result<Passport, PassportError> {
+    /// Returns a [`CertificateError`] if the signature or the contents are invalid.
+    pub fn read_passport(
+        &self,
+        cluster: &str,
+        signed: &SignedCertificate,
+    ) -> Result<Certificate, CertificateError> {
         for keys in self.all().iter() {
             match signed.read(cluster, &keys.control_public) {
-                Err(PassportError::NotSigned) => {}
+                Err(CertificateError::NotSigned) => {}
                 read => return read,
             }
         }
-        Err(PassportError::NotSigned)
+        Err(CertificateError::NotSigned)
     }
 
     /// Signs `message` as `role`. Returns `None` if the credential does not permit that role.
@@ -212,7 +224,7 @@ impl ClusterId {
     /// # Errors
     /// Returns a [`ClusterNameError`] if the name is invalid.
     pub fn derive(cluster: &str, credential: &Credential) -> Result<Self, ClusterNameError> {
-        Self::of(cluster, credential.control_public())
+        Self::from_public_key(cluster, credential.control_public())
     }
 }
 
@@ -264,7 +276,11 @@ impl From<&WorkerCredential> for Credential {
 impl From<&Login> for Credential {
     fn from(login: &Login) -> Self {
         let seed = &login.key().0;
-        let holder = Holder { role: login.passport().role, pair: pair(seed), signed: login.signed().clone() };
+        let holder = CertificateHolder {
+            role: login.passport().role,
+            pair: pair(seed),
+            signed: login.signed().clone(),
+        };
         Self::new(Keys {
             control: None,
             worker: None,
@@ -296,29 +312,29 @@ mod tests {
     use crate::SystemEntropy;
 
     #[test]
-    fn all_clones_take_other_keys_and_what_has_begun_ends_with_its_own() {
+    fn replace_affects_clones_but_not_snapshots() {
         let secrets = [(); 2].map(|()| Credential::from(Secret::generate(&SystemEntropy::new())));
         let credential = Credential::from(Secret::generate(&SystemEntropy::new()));
         credential.replace(&secrets[0]);
-        let (clone, begun) = (credential.clone(), credential.clone().of_now());
+        let (clone, snapshot) = (credential.clone(), credential.clone().snapshot());
         credential.replace(&secrets[1]);
         credential.replace(&clone);
-        let proof = |of: &Credential| of.sign(Role::Control, b"m").unwrap();
-        assert!(secrets[1].verify(Role::Control, b"m", &proof(&clone)));
-        assert!(secrets[0].verify(Role::Control, b"m", &proof(&begun)));
+        let sign = |signer: &Credential| signer.sign(Role::Control, b"m").unwrap();
+        assert!(secrets[1].verify(Role::Control, b"m", &sign(&clone)));
+        assert!(secrets[0].verify(Role::Control, b"m", &sign(&snapshot)));
         assert_ne!(credential.control_public(), secrets[1].control_public(), "the cluster stays the same");
     }
 
     #[test]
-    fn a_worker_checks_seals_and_makes_none() {
+    fn worker_can_verify_seals_but_not_create_them() {
         let secret = Secret::generate(&SystemEntropy::new());
-        let whole = Credential::from(&secret);
+        let full = Credential::from(&secret);
         let worker = Credential::from(secret.worker_credential());
-        let seal = whole.seal("media").unwrap().seal(b"m").unwrap();
+        let seal = full.seal("media").unwrap().seal(b"m").unwrap();
         assert!(worker.seal("media").unwrap().is_sealed(b"m", &seal));
         assert!(!worker.seal("video").unwrap().is_sealed(b"m", &seal), "a seal is bound to its cluster");
         assert!(!worker.seal("media").unwrap().is_sealed(b"n", &seal));
-        assert!(!whole.verify(Role::Control, b"m", &seal), "a seal is not a valid handshake signature");
+        assert!(!full.verify(Role::Control, b"m", &seal), "a seal is not a valid handshake signature");
         assert_eq!(worker.seal("media").unwrap().seal(b"m"), None);
         assert!(worker.seal("").is_err());
     }
@@ -326,31 +342,31 @@ mod tests {
     #[test]
     fn a_worker_credential_signs_as_worker_only_and_verifies_both() {
         let secret = Secret::generate(&SystemEntropy::new());
-        let (whole, worker) = (Credential::from(&secret), Credential::from(secret.worker_credential()));
-        assert!(whole.may_be(Role::Control) && whole.may_be(Role::Worker));
+        let (full, worker) = (Credential::from(&secret), Credential::from(secret.worker_credential()));
+        assert!(full.may_be(Role::Control) && full.may_be(Role::Worker));
         assert!(!worker.may_be(Role::Control) && worker.may_be(Role::Worker));
         assert_eq!(worker.sign(Role::Control, b"m"), None);
         for role in [Role::Control, Role::Worker] {
-            let signature = whole.sign(role, b"m").unwrap();
+            let signature = full.sign(role, b"m").unwrap();
             assert!(worker.verify(role, b"m", &signature));
             assert!(!worker.verify(role, b"n", &signature));
         }
         let signature = worker.sign(Role::Worker, b"m").unwrap();
-        assert!(whole.verify(Role::Worker, b"m", &signature));
-        assert!(!whole.verify(Role::Control, b"m", &signature), "the two roles have different keys");
+        assert!(full.verify(Role::Worker, b"m", &signature));
+        assert!(!full.verify(Role::Control, b"m", &signature), "the two roles have different keys");
         let local = |name: &str, role| LocalNode {
             cluster: "media".into(),
             boot: Boot { node: NodeId::new(name).unwrap(), generation: Generation::from_u64(1) },
             role,
         };
-        let key = whole.reset_key(&local("w", Role::Worker));
+        let key = full.reset_key(&local("w", Role::Worker));
         assert_eq!(worker.reset_key(&local("w", Role::Worker)), key);
-        assert_ne!(whole.reset_key(&local("v", Role::Worker)), key, "each node has its own reset key");
+        assert_ne!(full.reset_key(&local("v", Role::Worker)), key, "each node has its own reset key");
         assert_ne!(
-            whole.reset_key(&local("w", Role::Control)),
+            full.reset_key(&local("w", Role::Control)),
             key,
             "a worker cannot derive a control node's reset key"
         );
-        assert_eq!(format!("{whole:?} {worker:?}"), "Credential(control and worker) Credential(worker)");
+        assert_eq!(format!("{full:?} {worker:?}"), "Credential(control and worker) Credential(worker)");
     }
 }

@@ -9,9 +9,11 @@ use ring::signature::{ED25519, UnparsedPublicKey};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-use super::passport::{Passport, PassportError, PassportKey, PassportKind, SignedPassport, next_key_bytes};
+use super::certificate::{
+    Certificate, CertificateError, CertificateKey, CertificateKind, SignedCertificate, next_key_bytes,
+};
+use super::rotation::next_secret_bytes;
 use super::secret::{KEY_BYTES, pair};
-use super::several::next_secret_bytes;
 use super::text::{self, SecretTextError};
 
 /// The maximum number of control node addresses in a login.
@@ -28,18 +30,18 @@ const BYTES_MAX: usize = 8 << 10;
 pub struct Login {
     cluster: String,
     control_public: [u8; KEY_BYTES],
-    signed: SignedPassport,
-    passport: Passport,
-    key: PassportKey,
+    signed: SignedCertificate,
+    certificate: Certificate,
+    key: CertificateKey,
     addresses: Vec<Address>,
 }
 
 /// The serialized fields of a login's text form.
 #[derive(Serialize, Deserialize)]
-struct Kept {
+struct StoredLogin {
     cluster: String,
     control_public: [u8; KEY_BYTES],
-    passport: Vec<u8>,
+    certificate: Vec<u8>,
     seed: [u8; KEY_BYTES],
     addresses: Vec<Address>,
 }
@@ -56,7 +58,7 @@ pub enum LoginError {
     Form,
     /// The login's certificate is invalid.
     #[error(transparent)]
-    Passport(#[from] PassportError),
+    Passport(#[from] CertificateError),
 }
 
 impl Login {
@@ -68,39 +70,43 @@ impl Login {
     /// Creates a login from a certificate and its private key. Only the first sixteen addresses are kept.
     ///
     /// # Errors
-    /// Returns a [`PassportError`] if the certificate was signed by another cluster or belongs to another
+    /// Returns a [`CertificateError`] if the certificate was signed by another cluster or belongs to another
     /// key.
     pub fn new(
         cluster: &str,
         control_public: [u8; KEY_BYTES],
-        signed: SignedPassport,
-        key: PassportKey,
+        signed: SignedCertificate,
+        key: CertificateKey,
         mut addresses: Vec<Address>,
-    ) -> Result<Self, PassportError> {
-        let passport = signed.read(cluster, &control_public)?;
-        if passport.key != key.public() {
-            return Err(PassportError::OtherKey);
+    ) -> Result<Self, CertificateError> {
+        let certificate = signed.read(cluster, &control_public)?;
+        if certificate.key != key.public() {
+            return Err(CertificateError::OtherKey);
         }
         addresses.truncate(ADDRESSES_MAX);
-        Ok(Self { cluster: cluster.to_owned(), control_public, signed, passport, key, addresses })
+        Ok(Self { cluster: cluster.to_owned(), control_public, signed, certificate, key, addresses })
     }
 
     /// Returns a copy of this login with a different certificate and key, after redeeming an invitation or
     /// renewing a certificate.
     ///
     /// # Errors
-    /// Returns a [`PassportError`] if the certificate was signed by another cluster or belongs to another
+    /// Returns a [`CertificateError`] if the certificate was signed by another cluster or belongs to another
     /// key.
-    pub fn with_passport(&self, signed: SignedPassport, key: PassportKey) -> Result<Self, PassportError> {
+    pub fn with_passport(
+        &self,
+        signed: SignedCertificate,
+        key: CertificateKey,
+    ) -> Result<Self, CertificateError> {
         Self::new(&self.cluster, self.control_public, signed, key, self.addresses.clone())
     }
 
     /// Returns a copy of this login with a newer certificate for the same key.
     ///
     /// # Errors
-    /// Returns a [`PassportError`] if the certificate was signed by another cluster or belongs to another
+    /// Returns a [`CertificateError`] if the certificate was signed by another cluster or belongs to another
     /// key.
-    pub fn renewed(&self, signed: SignedPassport) -> Result<Self, PassportError> {
+    pub fn renewed(&self, signed: SignedCertificate) -> Result<Self, CertificateError> {
         self.with_passport(signed, self.key.clone())
     }
 
@@ -109,21 +115,23 @@ impl Login {
     /// for `key`, or for the current key if that is `None`.
     ///
     /// # Errors
-    /// Returns a [`PassportError`] if the signature or the certificate is invalid.
+    /// Returns a [`CertificateError`] if the signature or the certificate is invalid.
     pub fn by_next_secret(
         &self,
-        (control_public, word): (&[u8; KEY_BYTES], &[u8]),
-        signed: SignedPassport,
-        key: Option<PassportKey>,
-    ) -> Result<Self, PassportError> {
-        let vouched = UnparsedPublicKey::new(&ED25519, &self.control_public);
-        vouched.verify(&next_secret_bytes(control_public), word).map_err(|_| PassportError::NotSigned)?;
+        (control_public, signature): (&[u8; KEY_BYTES], &[u8]),
+        signed: SignedCertificate,
+        key: Option<CertificateKey>,
+    ) -> Result<Self, CertificateError> {
+        let old_key = UnparsedPublicKey::new(&ED25519, &self.control_public);
+        old_key
+            .verify(&next_secret_bytes(control_public), signature)
+            .map_err(|_| CertificateError::NotSigned)?;
         let key = key.unwrap_or_else(|| self.key.clone());
         Self::new(&self.cluster, *control_public, signed, key, self.addresses.clone())
     }
 
     /// Signs `next` to request it as the public key of the holder's next certificate. The holder keeps the
-    /// matching private key. See [`Passport::has_chosen`].
+    /// matching private key. See [`Certificate::has_chosen`].
     #[must_use]
     pub fn choose_key(&self, next: &[u8; KEY_BYTES]) -> Vec<u8> {
         pair(&self.key.0).sign(&next_key_bytes(next)).as_ref().to_vec()
@@ -151,23 +159,23 @@ impl Login {
 
     /// Returns the certificate, which states the holder's permissions and expiry time.
     #[must_use]
-    pub fn passport(&self) -> &Passport {
-        &self.passport
+    pub fn passport(&self) -> &Certificate {
+        &self.certificate
     }
 
     /// Returns the secret text form, to be stored in a file that only its owner can read. The name
     /// discourages accidental use.
     #[must_use]
     pub fn expose(&self) -> String {
-        let mut kept = Kept {
+        let mut stored = StoredLogin {
             cluster: self.cluster.clone(),
             control_public: self.control_public,
-            passport: self.signed.as_bytes().to_vec(),
+            certificate: self.signed.as_bytes().to_vec(),
             seed: *self.key.0,
             addresses: self.addresses.clone(),
         };
-        let bytes = postcard::to_stdvec(&kept).map(Zeroizing::new);
-        zeroize::Zeroize::zeroize(&mut kept.seed);
+        let bytes = postcard::to_stdvec(&stored).map(Zeroizing::new);
+        zeroize::Zeroize::zeroize(&mut stored.seed);
         text::encode(
             self.prefix(),
             &bytes.expect("postcard can always serialize the strings and bytes of a login"),
@@ -175,9 +183,9 @@ impl Login {
     }
 
     fn prefix(&self) -> &'static str {
-        match self.passport.kind {
-            PassportKind::Passport => Self::PREFIX,
-            PassportKind::Invitation => Self::INVITATION_PREFIX,
+        match self.certificate.kind {
+            CertificateKind::Passport => Self::PREFIX,
+            CertificateKind::Invitation => Self::INVITATION_PREFIX,
         }
     }
 
@@ -185,11 +193,11 @@ impl Login {
         &self.control_public
     }
 
-    pub(super) fn key(&self) -> &PassportKey {
+    pub(super) fn key(&self) -> &CertificateKey {
         &self.key
     }
 
-    pub(super) fn signed(&self) -> &SignedPassport {
+    pub(super) fn signed(&self) -> &SignedCertificate {
         &self.signed
     }
 }
@@ -198,18 +206,18 @@ impl FromStr for Login {
     type Err = LoginError;
     /// Parses a login, ignoring the line breaks and quotes that mail clients and editors add.
     fn from_str(text: &str) -> Result<Self, LoginError> {
-        let is_added = |c: char| c.is_whitespace() || matches!(c, '"' | '\'' | '`' | '\u{feff}' | '\0');
-        let text = Zeroizing::new(text.chars().filter(|c| !is_added(*c)).collect::<String>());
+        let is_ignored = |c: char| c.is_whitespace() || matches!(c, '"' | '\'' | '`' | '\u{feff}' | '\0');
+        let text = Zeroizing::new(text.chars().filter(|c| !is_ignored(*c)).collect::<String>());
         let is_invitation = text.to_ascii_lowercase().starts_with(Self::INVITATION_PREFIX);
         let prefix = if is_invitation { Self::INVITATION_PREFIX } else { Self::PREFIX };
         let bytes = text::decode_any(prefix, &text, BYTES_MAX)?;
-        let Ok((Kept { cluster, control_public, passport, seed, addresses }, [])) =
+        let Ok((StoredLogin { cluster, control_public, certificate, seed, addresses }, [])) =
             postcard::take_from_bytes(&bytes)
         else {
             return Err(LoginError::Form);
         };
-        let signed = SignedPassport::from_bytes(&passport).ok_or(LoginError::Form)?;
-        let key = PassportKey(Zeroizing::new(seed));
+        let signed = SignedCertificate::from_bytes(&certificate).ok_or(LoginError::Form)?;
+        let key = CertificateKey(Zeroizing::new(seed));
         let login = Self::new(&cluster, control_public, signed, key, addresses)?;
         if login.prefix() == prefix { Ok(login) } else { Err(LoginError::Form) }
     }
@@ -217,7 +225,7 @@ impl FromStr for Login {
 
 impl fmt::Debug for Login {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Login({} of {})", self.passport.name, self.cluster)
+        write!(f, "Login({} of {})", self.certificate.name, self.cluster)
     }
 }
 
@@ -225,23 +233,25 @@ impl fmt::Debug for Login {
 mod tests {
     use phalanx_base::NodeId;
 
-    use super::super::rights::{Right, Rights};
+    use super::super::permissions::{OperatorRole, Permissions};
     use super::*;
     use crate::{Credential, Secret, SystemEntropy};
 
-    fn login(kind: PassportKind) -> Login {
+    fn login(kind: CertificateKind) -> Login {
         let control = Credential::from(Secret::generate(&SystemEntropy::new()));
-        let key = PassportKey::generate(&SystemEntropy::new());
+        let key = CertificateKey::generate(&SystemEntropy::new());
         let name = NodeId::new("night").unwrap();
-        let passport = Passport::of_operator(kind, name, key.public(), Rights::new(Right::Read)).issued(1, 2);
-        let signed = control.issue("media", &passport).unwrap();
+        let certificate =
+            Certificate::of_operator(kind, name, key.public(), Permissions::new(OperatorRole::Read))
+                .issued(1, 2);
+        let signed = control.issue("media", &certificate).unwrap();
         let address = "phalanx://a:7000".parse().unwrap();
         Login::new("media", *control.control_public(), signed, key, vec![address]).unwrap()
     }
 
     #[test]
-    fn it_survives_as_text_however_it_was_sent() {
-        for kind in [PassportKind::Passport, PassportKind::Invitation] {
+    fn text_form_round_trips_despite_added_whitespace_and_quotes() {
+        for kind in [CertificateKind::Passport, CertificateKind::Invitation] {
             let login = login(kind);
             let text = login.expose();
             let (start, end) = text.split_at(70);
@@ -257,13 +267,17 @@ mod tests {
     }
 
     #[test]
-    fn an_invitation_is_not_passed_off_as_a_login() {
-        let (login, other) = (login(PassportKind::Invitation), login(PassportKind::Passport));
+    fn invitation_cannot_pass_as_a_login() {
+        let (login, other) = (login(CertificateKind::Invitation), login(CertificateKind::Passport));
         let bytes = text::decode_any(Login::INVITATION_PREFIX, &login.expose(), BYTES_MAX).unwrap();
         assert_eq!(text::encode(Login::PREFIX, &bytes).parse::<Login>().err(), Some(LoginError::Form));
         let mixed = login.with_passport(other.signed.clone(), other.key.clone());
-        assert_eq!(mixed.err(), Some(PassportError::NotSigned), "the certificate belongs to another cluster");
+        assert_eq!(
+            mixed.err(),
+            Some(CertificateError::NotSigned),
+            "the certificate belongs to another cluster"
+        );
         let taken = login.with_passport(login.signed.clone(), other.key);
-        assert_eq!(taken.err(), Some(PassportError::OtherKey));
+        assert_eq!(taken.err(), Some(CertificateError::OtherKey));
     }
 }

@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn name_and_password_both_count_and_white_space_around_does_not() {
+    fn secret_depends_on_name_and_password_but_not_surrounding_whitespace() {
         let make = |name: &str, password: &str| Secret::from_password(name, password).unwrap().expose();
         let secret = make("media", "correct horse battery");
         assert_eq!(make("media", " correct horse battery\n"), secret);
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn what_can_be_guessed_is_refused_and_not_repeated() {
+    fn weak_or_oversized_passwords_are_rejected() {
         let refused = |name: &str, password: &str| Secret::from_password(name, password).unwrap_err();
         assert_eq!(refused("media", "elevenchars"), PasswordError::TooShort { characters: 11 });
         assert_eq!(refused("media", "          short       "), PasswordError::TooShort { characters: 5 });

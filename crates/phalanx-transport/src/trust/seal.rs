@@ -29,26 +29,26 @@ impl Credential {
 }
 
 impl Seal {
-    fn whole(&self, message: &[u8]) -> Vec<u8> {
+    fn with_context(&self, message: &[u8]) -> Vec<u8> {
         [&self.context, message].concat()
     }
 }
 
 impl ClusterSeal for Seal {
     fn seal(&self, message: &[u8]) -> Option<[u8; SEAL_BYTES]> {
-        self.credential.sign(Role::Control, &self.whole(message))
+        self.credential.sign(Role::Control, &self.with_context(message))
     }
 
     fn is_sealed(&self, message: &[u8], seal: &[u8]) -> bool {
-        self.credential.verify(Role::Control, &self.whole(message), seal)
+        self.credential.verify(Role::Control, &self.with_context(message), seal)
     }
 
     fn seal_by_each(&self, message: &[u8]) -> Vec<[u8; SEAL_BYTES]> {
-        let whole = self.whole(message);
-        self.credential.all().iter().filter_map(|keys| keys.sign(Role::Control, &whole)).collect()
+        let signed = self.with_context(message);
+        self.credential.all().iter().filter_map(|keys| keys.sign(Role::Control, &signed)).collect()
     }
 
     fn lasting(&self, message: &[u8]) -> Option<[u8; SEAL_BYTES]> {
-        self.credential.0.first.sign(Role::Control, &self.whole(message))
+        self.credential.0.first.sign(Role::Control, &self.with_context(message))
     }
 }

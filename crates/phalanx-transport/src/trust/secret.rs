@@ -203,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_forms_survive_and_are_not_confused() {
+    fn text_forms_round_trip_and_are_not_interchangeable() {
         let secret = Secret::generate(&SystemEntropy::new());
         let worker = secret.worker_credential();
         let again: Secret = secret.expose().parse().unwrap();

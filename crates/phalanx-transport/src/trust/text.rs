@@ -52,13 +52,13 @@ fn checksum(prefix: &str, bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {
     start
 }
 
-const fn letters(bytes: usize) -> usize {
+const fn encoded_len(bytes: usize) -> usize {
     (bytes * 8).div_ceil(5)
 }
 
 /// Encodes `bytes` as base32, without a prefix or checksum.
 pub(crate) fn base32(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(letters(bytes.len()));
+    let mut text = String::with_capacity(encoded_len(bytes.len()));
     let (mut buffer, mut bits) = (0_u32, 0);
     for byte in bytes {
         buffer = (buffer << 8) | u32::from(*byte);
@@ -77,10 +77,10 @@ pub(crate) fn base32(bytes: &[u8]) -> String {
 
 /// Encodes secret bytes as text with a prefix and a checksum.
 pub(crate) fn encode(prefix: &str, bytes: &[u8]) -> String {
-    let mut whole = Zeroizing::new(Vec::with_capacity(bytes.len() + CHECKSUM_BYTES));
-    whole.extend_from_slice(bytes);
-    whole.extend_from_slice(&checksum(prefix, bytes));
-    format!("{prefix}{}", base32(&whole))
+    let mut payload = Zeroizing::new(Vec::with_capacity(bytes.len() + CHECKSUM_BYTES));
+    payload.extend_from_slice(bytes);
+    payload.extend_from_slice(&checksum(prefix, bytes));
+    format!("{prefix}{}", base32(&payload))
 }
 
 /// Decodes a text form of exactly `N` bytes. Surrounding whitespace and upper case are accepted.
@@ -89,11 +89,11 @@ pub(crate) fn decode<const N: usize>(
     text: &str,
 ) -> Result<Zeroizing<[u8; N]>, SecretTextError> {
     let rest = after_prefix(prefix, text)?;
-    let (expected, found) = (letters(N + CHECKSUM_BYTES), rest.chars().count());
+    let (expected, found) = (encoded_len(N + CHECKSUM_BYTES), rest.chars().count());
     if found != expected {
         return Err(SecretTextError::Length { expected, found });
     }
-    let body = checked(prefix, rest)?;
+    let body = decode_checked(prefix, rest)?;
     let mut bytes = Zeroizing::new([0; N]);
     // The length check above guarantees exactly `N` bytes.
     bytes.copy_from_slice(&body);
@@ -107,11 +107,11 @@ pub(crate) fn decode_any(
     bytes_max: usize,
 ) -> Result<Zeroizing<Vec<u8>>, SecretTextError> {
     let rest = after_prefix(prefix, text)?;
-    let (expected, found) = (letters(bytes_max + CHECKSUM_BYTES), rest.chars().count());
+    let (expected, found) = (encoded_len(bytes_max + CHECKSUM_BYTES), rest.chars().count());
     if found > expected {
         return Err(SecretTextError::Length { expected, found });
     }
-    checked(prefix, rest)
+    decode_checked(prefix, rest)
 }
 
 fn after_prefix<'a>(prefix: &'static str, text: &'a str) -> Result<&'a str, SecretTextError> {
@@ -123,27 +123,27 @@ fn after_prefix<'a>(prefix: &'static str, text: &'a str) -> Result<&'a str, Secr
 }
 
 /// Decodes base32, verifies the checksum, and returns the bytes without it.
-fn checked(prefix: &str, letters: &str) -> Result<Zeroizing<Vec<u8>>, SecretTextError> {
-    let mut whole = Zeroizing::new(Vec::with_capacity(letters.len() * 5 / 8));
+fn decode_checked(prefix: &str, letters: &str) -> Result<Zeroizing<Vec<u8>>, SecretTextError> {
+    let mut payload = Zeroizing::new(Vec::with_capacity(letters.len() * 5 / 8));
     let (mut buffer, mut bits) = (0_u32, 0);
     for (at, letter) in letters.chars().enumerate() {
         buffer = (buffer << 5) | digit(letter).ok_or(SecretTextError::Letter { at })?;
         bits += 5;
         if bits >= 8 {
             bits -= 8;
-            whole.push((buffer >> bits) as u8);
+            payload.push((buffer >> bits) as u8);
             buffer &= (1 << bits) - 1;
         }
     }
-    let Some((body, check)) = whole.split_last_chunk::<CHECKSUM_BYTES>() else {
+    let Some((body, check)) = payload.split_last_chunk::<CHECKSUM_BYTES>() else {
         return Err(SecretTextError::Checksum);
     };
     if buffer != 0 || bits >= 5 || *check != checksum(prefix, body) {
         return Err(SecretTextError::Checksum);
     }
     let length = body.len();
-    whole.truncate(length);
-    Ok(whole)
+    payload.truncate(length);
+    Ok(payload)
 }
 
 fn digit(letter: char) -> Option<u32> {
@@ -161,7 +161,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn bytes_survive(bytes: [u8; 16], long: [[u8; 32]; 2]) {
+        fn bytes_round_trip(bytes: [u8; 16], long: [[u8; 32]; 2]) {
             prop_assert_eq!(*decode::<16>("p-", &encode("p-", &bytes)).unwrap(), bytes);
             prop_assert_eq!(*decode::<16>("p-", &format!(" {}\n", encode("p-", &bytes).to_uppercase())).unwrap(), bytes);
             let long = long.concat();
@@ -169,7 +169,7 @@ mod tests {
         }
 
         #[test]
-        fn one_wrong_letter_is_found(bytes: [u8; 16], at in 2_usize..34, other in 0_usize..32) {
+        fn single_typo_is_detected(bytes: [u8; 16], at in 2_usize..34, other in 0_usize..32) {
             let mut text = encode("p-", &bytes).into_bytes();
             prop_assume!(text[at] != ALPHABET[other]);
             text[at] = ALPHABET[other];
@@ -177,7 +177,7 @@ mod tests {
         }
 
         #[test]
-        fn any_text_is_refused_or_canonical(text in "(p-)?[a-z2-9 é]{0,40}") {
+        fn accepted_text_is_canonical(text in "(p-)?[a-z2-9 é]{0,40}") {
             if let Ok(bytes) = decode::<16>("p-", &text) {
                 prop_assert_eq!(encode("p-", &*bytes), text.trim());
             }
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_say_what_is_wrong() {
+    fn errors_identify_the_problem() {
         assert_eq!(decode::<16>("p-", "q-").unwrap_err(), SecretTextError::Prefix { expected: "p-" });
         assert_eq!(
             decode::<16>("p-", "p-a").unwrap_err(),

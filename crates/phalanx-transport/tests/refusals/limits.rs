@@ -12,8 +12,8 @@ use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::raw::Raw;
-use crate::victim::{SOON, Victim, local};
+use crate::raw::RawEndpoint;
+use crate::victim::{TIMEOUT, Victim, local};
 
 /// A shortened handshake timeout. The default is 3 s.
 const SHORT: Duration = Duration::from_millis(300);
@@ -23,7 +23,7 @@ fn short() -> EndpointConfig {
 }
 
 #[test]
-fn the_limits_are_what_the_front_page_says() {
+fn default_limits_match_the_documentation() {
     let config = EndpointConfig::default();
     assert_eq!(config.handshake_timeout, Duration::from_secs(3));
     assert_eq!((config.half_open_max, config.half_open_unchecked_max), (64, 32));
@@ -32,67 +32,67 @@ fn the_limits_are_what_the_front_page_says() {
 
 /// The steps: no stream, an empty stream, half a length prefix, half a hello, and a hello without a proof.
 #[tokio::test]
-async fn a_dialler_that_stalls_at_any_step_is_cut_in_time() {
+async fn dialler_that_stalls_at_any_step_times_out() {
     for step in 0..5 {
-        let (victim, raw) = (Victim::with(short()), Raw::new());
-        let began = Instant::now();
-        let mut speaker = victim.while_listening(raw.dial(victim.address())).await;
-        let hello = speaker.honest(End::Dialler, &local("staller"), &victim.secret).poll_transmit().unwrap();
+        let (victim, raw) = (Victim::with(short()), RawEndpoint::new());
+        let start = Instant::now();
+        let mut stream = victim.while_listening(raw.dial(victim.address())).await;
+        let hello = stream.honest(End::Dialler, &local("staller"), &victim.secret).poll_transmit().unwrap();
         match step {
             0 => {}
-            1 => speaker.send.write_all(&[]).await.unwrap(),
-            2 => speaker.send.write_all(&[9]).await.unwrap(),
-            3 => speaker.send.write_all(&[hello.len() as u8, 0, hello[0], hello[1]]).await.unwrap(),
-            _ => speaker.say(&hello).await,
+            1 => stream.send.write_all(&[]).await.unwrap(),
+            2 => stream.send.write_all(&[9]).await.unwrap(),
+            3 => stream.send.write_all(&[hello.len() as u8, 0, hello[0], hello[1]]).await.unwrap(),
+            _ => stream.send_message(&hello).await,
         }
-        assert_eq!(victim.refuses(&speaker).await, HandshakeError::TimedOut, "step {step}");
-        let took = began.elapsed();
+        assert_eq!(victim.refuses(&stream).await, HandshakeError::TimedOut, "step {step}");
+        let took = start.elapsed();
         assert!(took >= SHORT && took < 10 * SHORT, "step {step}: {took:?}");
     }
 }
 
 /// The steps: no message, a hello without a proof, and a proof without a verdict.
 #[tokio::test]
-async fn a_listener_that_stalls_at_any_step_is_given_up_in_time() {
+async fn listener_that_stalls_at_any_step_times_out() {
     for honest_messages in 0..3 {
-        let (victim, raw) = (Victim::with(short()), Raw::new());
+        let (victim, raw) = (Victim::with(short()), RawEndpoint::new());
         let listen = async {
-            let mut speaker = raw.accept().await;
-            let mut honest = speaker.honest(End::Acceptor, &local("staller"), &victim.secret);
+            let mut stream = raw.accept().await;
+            let mut honest = stream.honest(End::Acceptor, &local("staller"), &victim.secret);
             for _ in 0..honest_messages {
-                honest.handle_message(&speaker.hear().await.unwrap());
+                honest.handle_message(&stream.recv_message().await.unwrap());
                 let _ = honest.poll_event();
                 honest.handle_admission(Ok(()));
-                speaker.say(&honest.poll_transmit().unwrap()).await;
+                stream.send_message(&honest.poll_transmit().unwrap()).await;
             }
-            speaker.connection.closed().await
+            stream.connection.closed().await
         };
-        let began = Instant::now();
+        let start = Instant::now();
         let (error, _) = tokio::join!(victim.dial_fails(raw.address()), listen);
         assert_eq!(error, DialError::TimedOut, "after {honest_messages} messages");
-        assert!(began.elapsed() < EndpointConfig::default().dial_timeout);
+        assert!(start.elapsed() < EndpointConfig::default().dial_timeout);
     }
 }
 
 /// An oversized message is refused from its length prefix, before any of its body is sent. A message of the
 /// maximum length is accepted.
 #[tokio::test]
-async fn a_message_above_its_cap_is_refused_unread() {
+async fn oversized_message_is_refused_unread() {
     let malformed = HandshakeError::Malformed { expected: Step::Hello };
     for length in [MESSAGE_BYTES_MAX + 1, u16::MAX.into()] {
-        let (victim, raw) = (Victim::new(), Raw::new());
-        let mut speaker = victim.while_listening(raw.dial(victim.address())).await;
-        speaker.send.write_all(&(length as u16).to_le_bytes()).await.unwrap();
-        assert_eq!(victim.refuses(&speaker).await, malformed, "{length}");
+        let (victim, raw) = (Victim::new(), RawEndpoint::new());
+        let mut stream = victim.while_listening(raw.dial(victim.address())).await;
+        stream.send.write_all(&(length as u16).to_le_bytes()).await.unwrap();
+        assert_eq!(victim.refuses(&stream).await, malformed, "{length}");
     }
     // A newer version may send a longer hello, up to the limit.
-    let (victim, raw) = (Victim::new(), Raw::new());
-    let mut speaker = victim.while_listening(raw.dial(victim.address())).await;
-    let mut hello = speaker.honest(End::Dialler, &local("later"), &victim.secret).poll_transmit().unwrap();
+    let (victim, raw) = (Victim::new(), RawEndpoint::new());
+    let mut stream = victim.while_listening(raw.dial(victim.address())).await;
+    let mut hello = stream.honest(End::Dialler, &local("later"), &victim.secret).poll_transmit().unwrap();
     hello.resize(MESSAGE_BYTES_MAX, 0);
     let answer = victim.while_listening(async {
-        speaker.say(&hello).await;
-        speaker.hear().await
+        stream.send_message(&hello).await;
+        stream.recv_message().await
     });
     assert!(answer.await.is_some(), "the victim answers with its hello");
 }
@@ -101,8 +101,8 @@ async fn a_message_above_its_cap_is_refused_unread() {
 /// handshake slot but never completes TLS. Returns the relay's address and a receiver that fires once the
 /// packet is forwarded. The port stays bound, so that nothing else answers on it.
 async fn one_packet(to: SocketAddr) -> (SocketAddr, oneshot::Receiver<()>) {
-    let here = "127.0.0.1:0";
-    let (entry, exit) = (UdpSocket::bind(here).await.unwrap(), UdpSocket::bind(here).await.unwrap());
+    let loopback = "127.0.0.1:0";
+    let (entry, exit) = (UdpSocket::bind(loopback).await.unwrap(), UdpSocket::bind(loopback).await.unwrap());
     let address = entry.local_addr().unwrap();
     let (first, carried) = oneshot::channel();
     tokio::spawn(async move {
@@ -116,7 +116,7 @@ async fn one_packet(to: SocketAddr) -> (SocketAddr, oneshot::Receiver<()>) {
 }
 
 /// Accepts authenticated peers until the endpoint is closed.
-async fn let_in(victim: &Victim) {
+async fn accept_all(victim: &Victim) {
     let mut held = Vec::new();
     while let Some(link) = victim.endpoint.accept().await {
         held.push(link);
@@ -125,7 +125,7 @@ async fn let_in(victim: &Victim) {
 
 /// A dialler that never completes TLS holds its handshake slot only until the usual timeout.
 #[tokio::test]
-async fn a_dialler_that_never_gets_to_tls_gives_its_place_back() {
+async fn dialler_that_never_completes_tls_releases_its_slot() {
     let secret = Secret::generate(&SystemEntropy::new());
     // Long enough that two packets that arrive together are handled within one timeout, even on a busy
     // machine.
@@ -134,8 +134,8 @@ async fn a_dialler_that_never_gets_to_tls_gives_its_place_back() {
     let victim = Victim::named("victim", &secret, config);
     let friend = Victim::named("friend", &secret, EndpointConfig::default());
     let (address, carried) = one_packet(victim.address()).await;
-    let raw = Raw::new();
-    let began = Instant::now();
+    let raw = RawEndpoint::new();
+    let start = Instant::now();
     let friend_dials = async {
         carried.await.unwrap();
         friend.endpoint.dial(victim.address()).await.unwrap();
@@ -143,53 +143,53 @@ async fn a_dialler_that_never_gets_to_tls_gives_its_place_back() {
     tokio::select! {
         biased;
         outcome = raw.try_dial(address) => panic!("the dial ended although it gets no answer: {outcome:?}"),
-        () = let_in(&victim) => panic!("the endpoint was closed"),
+        () = accept_all(&victim) => panic!("the endpoint was closed"),
         () = friend_dials => {}
-        () = tokio::time::sleep(SOON) => panic!("the handshake slot was never released"),
+        () = tokio::time::sleep(TIMEOUT) => panic!("the handshake slot was never released"),
     }
-    assert!(began.elapsed() >= timeout);
-    assert_eq!(victim.heard(), 0, "a peer without TLS is not reported to the admission hook");
+    assert!(start.elapsed() >= timeout);
+    assert_eq!(victim.error_count(), 0, "a peer without TLS is not reported to the admission hook");
 }
 
 /// Unauthenticated peers occupy all handshake slots. The next dialler waits, and is admitted once they time
 /// out.
 #[tokio::test]
-async fn places_of_the_half_open_are_bounded_and_come_back() {
+async fn handshake_slots_are_bounded_and_released() {
     let secret = Secret::generate(&SystemEntropy::new());
-    let places = 5;
+    let slots = 5;
     let config = EndpointConfig {
-        half_open_max: places,
+        half_open_max: slots,
         half_open_unchecked_max: 2,
         handshake_timeout: Duration::from_secs(1),
         ..EndpointConfig::default()
     };
-    let (victim, raw) = (Victim::named("victim", &secret, config), Raw::new());
+    let (victim, raw) = (Victim::named("victim", &secret, config), RawEndpoint::new());
     let friend = Victim::named("friend", &secret, EndpointConfig::default());
-    let mut strangers = Vec::new();
-    for _ in 0..places {
+    let mut stallers = Vec::new();
+    for _ in 0..slots {
         // From the third on, each must first pass address validation.
-        strangers.push(victim.while_listening(raw.try_dial(victim.address())).await.unwrap());
+        stallers.push(victim.while_listening(raw.try_dial(victim.address())).await.unwrap());
     }
     let (dialled, accepted) = tokio::join!(friend.endpoint.dial(victim.address()), victim.endpoint.accept());
     assert!(dialled.is_ok() && accepted.is_some());
     assert!(
-        strangers.iter().any(|stranger| stranger.close_reason().is_some()),
+        stallers.iter().any(|staller| staller.close_reason().is_some()),
         "the friend was admitted although no slot was released"
     );
-    let all_cut = async {
-        for stranger in &strangers {
-            stranger.closed().await;
+    let all_closed = async {
+        for staller in &stallers {
+            staller.closed().await;
         }
     };
-    victim.while_listening(all_cut).await;
-    while victim.heard() < places {
+    victim.while_listening(all_closed).await;
+    while victim.error_count() < slots {
         victim.while_listening(tokio::task::yield_now()).await;
     }
 }
 
 /// There are many more diallers than handshake slots, and none is refused.
 #[tokio::test]
-async fn who_comes_with_many_others_waits_for_its_turn() {
+async fn excess_diallers_wait_for_a_slot() {
     let secret = Secret::generate(&SystemEntropy::new());
     let config = EndpointConfig { half_open_max: 2, half_open_unchecked_max: 1, ..EndpointConfig::default() };
     let victim = Victim::named("victim", &secret, config);
@@ -200,7 +200,7 @@ async fn who_comes_with_many_others_waits_for_its_turn() {
     tokio::select! {
         biased;
         links = dials => assert!(links.iter().all(Result::is_ok), "{links:?}"),
-        () = let_in(&victim) => panic!("the endpoint was closed"),
+        () = accept_all(&victim) => panic!("the endpoint was closed"),
     }
 }
 
@@ -208,33 +208,33 @@ async fn who_comes_with_many_others_waits_for_its_turn() {
 /// address is still admitted long before they time out.
 #[cfg(target_os = "linux")]
 #[tokio::test]
-async fn one_address_keeps_no_other_one_out() {
+async fn one_address_cannot_lock_out_another() {
     let config = EndpointConfig {
         half_open_max: 4,
-        handshake_timeout: SOON,
-        turn_timeout: SOON,
+        handshake_timeout: TIMEOUT,
+        turn_timeout: TIMEOUT,
         ..EndpointConfig::default()
     };
     for transport in [TransportKind::Quic, TransportKind::Tls] {
         let secret = Secret::generate(&SystemEntropy::new());
         let victim = Victim::named("victim", &secret, config);
         let friend = Victim::at("127.0.0.2:0", "friend", &secret, EndpointConfig::default());
-        let raw = Raw::new();
+        let raw = RawEndpoint::new();
         let mut held = Vec::new();
         for _ in 0..config.half_open_max {
             held.push(victim.while_listening(raw.try_dial(victim.address())).await.unwrap());
         }
         let crowd = join_all((0..20).map(|_| TcpStream::connect(victim.address())));
         let _crowd = victim.while_listening(crowd).await;
-        let began = Instant::now();
+        let start = Instant::now();
         tokio::select! {
             biased;
             link = friend.endpoint.dial_over(victim.address(), transport) => drop(link.unwrap()),
-            () = let_in(&victim) => panic!("the endpoint was closed"),
+            () = accept_all(&victim) => panic!("the endpoint was closed"),
         }
-        assert!(began.elapsed() < SOON / 2, "{transport}: {:?}", began.elapsed());
+        assert!(start.elapsed() < TIMEOUT / 2, "{transport}: {:?}", start.elapsed());
         assert!(
-            held.iter().filter(|stranger| stranger.close_reason().is_none()).count() >= 2,
+            held.iter().filter(|staller| staller.close_reason().is_none()).count() >= 2,
             "the attackers keep half of the slots"
         );
     }

@@ -2,12 +2,12 @@
 
 use phalanx_transport::{DialError, End, Handshake, HandshakeError, Step};
 
-use crate::raw::{ADMITTED, HELLO, PROOF, Raw, Speaker, WRONG_SECRET};
+use crate::raw::{ADMITTED, HELLO, HandshakeStream, PROOF, RawEndpoint, WRONG_SECRET};
 use crate::victim::{Victim, local};
 
 /// The state of a listening attacker at the point where it deviates from the handshake.
-struct Scene {
-    speaker: Speaker,
+struct Attacker {
+    stream: HandshakeStream,
     honest: Handshake,
     /// The hello received from the victim.
     hello: Vec<u8>,
@@ -16,28 +16,28 @@ struct Scene {
 
 /// Acts as a valid listener for `honest_messages` messages, then sends the result of `message` and keeps the
 /// connection open. Returns the victim's dial error.
-async fn attack(honest_messages: usize, message: impl Fn(&mut Scene) -> Vec<u8>) -> DialError {
-    let (victim, raw) = (Victim::new(), Raw::new());
+async fn attack(honest_messages: usize, message: impl Fn(&mut Attacker) -> Vec<u8>) -> DialError {
+    let (victim, raw) = (Victim::new(), RawEndpoint::new());
     let listen = async {
-        let mut speaker = raw.accept().await;
-        let mut honest = speaker.honest(End::Acceptor, &local("attacker"), &victim.secret);
-        let hello = speaker.hear().await.unwrap();
+        let mut stream = raw.accept().await;
+        let mut honest = stream.honest(End::Acceptor, &local("attacker"), &victim.secret);
+        let hello = stream.recv_message().await.unwrap();
         honest.handle_message(&hello);
         let mut proof = Vec::new();
         if honest_messages > 0 {
-            speaker.say(&honest.poll_transmit().unwrap()).await;
-            proof = speaker.hear().await.unwrap();
+            stream.send_message(&honest.poll_transmit().unwrap()).await;
+            proof = stream.recv_message().await.unwrap();
             honest.handle_message(&proof);
         }
         let _ = honest.poll_event();
         honest.handle_admission(Ok(()));
         if honest_messages > 1 {
-            speaker.say(&honest.poll_transmit().unwrap()).await;
+            stream.send_message(&honest.poll_transmit().unwrap()).await;
         }
-        let mut scene = Scene { speaker, honest, hello, proof };
-        let wrong = message(&mut scene);
-        scene.speaker.say(&wrong).await;
-        scene.speaker.connection.closed().await;
+        let mut attacker = Attacker { stream, honest, hello, proof };
+        let wrong = message(&mut attacker);
+        attacker.stream.send_message(&wrong).await;
+        attacker.stream.connection.closed().await;
     };
     let (error, ()) = tokio::join!(victim.dial_fails(raw.address()), listen);
     error
@@ -52,12 +52,12 @@ fn out_of_order(expected: Step, found: Step) -> DialError {
 }
 
 #[tokio::test]
-async fn every_wrong_first_message() {
+async fn every_invalid_first_message_is_refused() {
     let noise = [vec![PROOF], vec![7; 64]].concat();
     assert_eq!(attack(0, |_| noise.clone()).await, out_of_order(Step::Hello, Step::Proof));
     assert_eq!(attack(0, |_| ADMITTED.to_vec()).await, out_of_order(Step::Hello, Step::Verdict));
     // The victim's own hello.
-    assert_eq!(attack(0, |scene| scene.hello.clone()).await, DialError::Myself);
+    assert_eq!(attack(0, |attacker| attacker.hello.clone()).await, DialError::Myself);
     for garbage in [vec![], vec![HELLO], vec![0xff; 200]] {
         let error = attack(0, |_| garbage.clone()).await;
         assert_eq!(error, protocol(HandshakeError::Malformed { expected: Step::Hello }), "{garbage:?}");
@@ -65,18 +65,18 @@ async fn every_wrong_first_message() {
 }
 
 #[tokio::test]
-async fn every_wrong_second_message() {
+async fn every_invalid_second_message_is_refused() {
     // A verdict before the proof must not be trusted, whatever it contains.
     for verdict in [ADMITTED, &[3, 1, 0, 9]] {
         let error = attack(1, |_| verdict.to_vec()).await;
         assert_eq!(error, out_of_order(Step::Proof, Step::Verdict));
     }
-    assert_eq!(attack(1, |scene| scene.hello.clone()).await, out_of_order(Step::Proof, Step::Hello));
+    assert_eq!(attack(1, |attacker| attacker.hello.clone()).await, out_of_order(Step::Proof, Step::Hello));
     // The cases: the victim's own proof, garbage, and the valid proof with one bit flipped.
-    assert_eq!(attack(1, |scene| scene.proof.clone()).await, DialError::WrongSecret);
+    assert_eq!(attack(1, |attacker| attacker.proof.clone()).await, DialError::WrongSecret);
     assert_eq!(attack(1, |_| [vec![PROOF], vec![7; 64]].concat()).await, DialError::WrongSecret);
-    let changed = |scene: &mut Scene| {
-        let mut proof = scene.honest.poll_transmit().unwrap();
+    let changed = |attacker: &mut Attacker| {
+        let mut proof = attacker.honest.poll_transmit().unwrap();
         proof[64] ^= 0x80;
         proof
     };
@@ -84,35 +84,35 @@ async fn every_wrong_second_message() {
 }
 
 #[tokio::test]
-async fn every_wrong_third_message() {
-    let due = Step::Verdict;
-    assert_eq!(attack(2, |scene| scene.proof.clone()).await, out_of_order(due, Step::Proof));
-    assert_eq!(attack(2, |scene| scene.hello.clone()).await, out_of_order(due, Step::Hello));
+async fn every_invalid_third_message_is_refused() {
+    let expected = Step::Verdict;
+    assert_eq!(attack(2, |attacker| attacker.proof.clone()).await, out_of_order(expected, Step::Proof));
+    assert_eq!(attack(2, |attacker| attacker.hello.clone()).await, out_of_order(expected, Step::Hello));
     for garbage in [vec![3], vec![3, 9], [ADMITTED, &[0]].concat()] {
         let error = attack(2, |_| garbage.clone()).await;
-        assert_eq!(error, protocol(HandshakeError::Malformed { expected: due }), "{garbage:?}");
+        assert_eq!(error, protocol(HandshakeError::Malformed { expected }), "{garbage:?}");
     }
 }
 
 /// The end of the stream and the close are sent in separate packets, so a refused peer may see either first.
 #[tokio::test]
-async fn the_close_says_why_though_the_stream_has_ended_before() {
-    let (victim, raw) = (Victim::new(), Raw::new());
+async fn close_reason_is_reported_even_if_the_stream_ends_first() {
+    let (victim, raw) = (Victim::new(), RawEndpoint::new());
     let listen = async {
-        let mut speaker = raw.accept().await;
-        let mut honest = speaker.honest(End::Acceptor, &local("attacker"), &victim.secret);
-        honest.handle_message(&speaker.hear().await.unwrap());
-        speaker.say(&honest.poll_transmit().unwrap()).await;
-        speaker.hear().await.unwrap();
-        speaker.ends_before_it_closes(WRONG_SECRET).await;
+        let mut stream = raw.accept().await;
+        let mut honest = stream.honest(End::Acceptor, &local("attacker"), &victim.secret);
+        honest.handle_message(&stream.recv_message().await.unwrap());
+        stream.send_message(&honest.poll_transmit().unwrap()).await;
+        stream.recv_message().await.unwrap();
+        stream.finish_then_close(WRONG_SECRET).await;
     };
     let (error, ()) = tokio::join!(victim.dial_fails(raw.address()), listen);
     assert_eq!(error, DialError::WrongSecret);
 }
 
 #[tokio::test]
-async fn another_application_protocol() {
-    let (victim, raw) = (Victim::new(), Raw::speaking(b"h3"));
+async fn other_alpn_protocol_is_refused() {
+    let (victim, raw) = (Victim::new(), RawEndpoint::with_alpn(b"h3"));
     let (error, accepted) = tokio::join!(victim.dial_fails(raw.address()), raw.try_accept());
     assert!(matches!(error, DialError::Lost(_)) && accepted.is_err(), "{error}");
 }

@@ -35,7 +35,7 @@ async fn dial(address: SocketAddr, protocol: &[u8]) -> std::io::Result<TlsStream
 }
 
 /// Reads everything until the connection ends.
-async fn rest(stream: &mut (impl AsyncReadExt + Unpin)) -> Vec<u8> {
+async fn read_remaining(stream: &mut (impl AsyncReadExt + Unpin)) -> Vec<u8> {
     let mut bytes = Vec::new();
     // An end without a TLS close notification counts too.
     let _ = stream.read_to_end(&mut bytes).await;
@@ -43,15 +43,15 @@ async fn rest(stream: &mut (impl AsyncReadExt + Unpin)) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn a_stranger_that_stalls_at_any_step_is_cut_in_time() {
+async fn dialler_that_stalls_at_any_step_times_out() {
     let config = EndpointConfig { handshake_timeout: SHORT, ..EndpointConfig::default() };
     let victim = Victim::with(config);
     for step in 0..4 {
-        let began = Instant::now();
+        let start = Instant::now();
         let stall = async {
             if step == 0 {
                 let mut io = TcpStream::connect(victim.address()).await.unwrap();
-                return rest(&mut io).await;
+                return read_remaining(&mut io).await;
             }
             let mut stream = dial(victim.address(), ALPN).await.unwrap();
             match step {
@@ -60,59 +60,59 @@ async fn a_stranger_that_stalls_at_any_step_is_cut_in_time() {
                 _ => stream.write_all(&header(MESSAGE, 100)).await.unwrap(),
             }
             stream.flush().await.unwrap();
-            rest(&mut stream).await
+            read_remaining(&mut stream).await
         };
         victim.while_listening(stall).await;
-        let took = began.elapsed();
+        let took = start.elapsed();
         assert!(took >= SHORT && took < 20 * SHORT, "step {step}: {took:?}");
     }
-    victim.is_untouched();
+    victim.assert_no_admission();
 }
 
 #[tokio::test]
-async fn what_is_no_handshake_is_refused_with_a_word() {
+async fn invalid_handshake_is_refused_with_a_close_frame() {
     let victim = Victim::new();
     let too_long = header(MESSAGE, MESSAGE_BYTES_MAX + 1);
     let noise = [header(MESSAGE, 3), vec![9; 3]].concat();
     // A frame that opens a stream before authentication.
     let open = [header(1, 1), vec![1]].concat();
     for (count, sent) in [too_long, noise, open].into_iter().enumerate() {
-        let say = async {
+        let exchange = async {
             let mut stream = dial(victim.address(), ALPN).await.unwrap();
             stream.write_all(&sent).await.unwrap();
             stream.flush().await.unwrap();
-            rest(&mut stream).await
+            read_remaining(&mut stream).await
         };
-        let told = victim.while_listening(say).await;
-        assert_eq!(told, [header(CLOSE, 4), vec![CALLED_INVALID, 0, 0, 0]].concat(), "{sent:?}");
-        while victim.heard() <= count {
+        let response = victim.while_listening(exchange).await;
+        assert_eq!(response, [header(CLOSE, 4), vec![CALLED_INVALID, 0, 0, 0]].concat(), "{sent:?}");
+        while victim.error_count() <= count {
             victim.while_listening(tokio::task::yield_now()).await;
         }
     }
     let malformed = HandshakeError::Malformed { expected: Step::Hello };
-    assert_eq!(victim.heard_errors(), [malformed.clone(), malformed.clone(), malformed]);
-    victim.is_untouched();
+    assert_eq!(victim.errors(), [malformed.clone(), malformed.clone(), malformed]);
+    victim.assert_no_admission();
 }
 
 #[tokio::test]
-async fn another_protocol_and_another_page_lead_nowhere() {
+async fn other_alpn_protocol_or_http_path_is_refused() {
     let victim = Victim::new();
     let other = victim.while_listening(dial(victim.address(), b"h2")).await;
     assert!(other.is_err(), "TLS must fail without a common ALPN protocol");
-    let ask = async {
+    let request = async {
         let mut stream = dial(victim.address(), b"http/1.1").await.unwrap();
         stream.write_all(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n").await.unwrap();
         stream.flush().await.unwrap();
-        rest(&mut stream).await
+        read_remaining(&mut stream).await
     };
-    let answer = victim.while_listening(ask).await;
+    let answer = victim.while_listening(request).await;
     assert!(answer.starts_with(b"HTTP/1.1 404 "), "{}", String::from_utf8_lossy(&answer));
-    victim.is_untouched();
+    victim.assert_no_admission();
 }
 
 /// A man in the middle has a TLS session with each of two valid nodes, and relays every byte unchanged.
 #[tokio::test]
-async fn proofs_do_not_pass_through_a_relay_over_tcp() {
+async fn relayed_handshake_is_refused_over_tcp() {
     let secret = Secret::generate(&SystemEntropy::new());
     let dialler = Victim::named("dialler", &secret, EndpointConfig::default());
     let listener = Victim::named("listener", &secret, EndpointConfig::default());
@@ -127,10 +127,10 @@ async fn proofs_do_not_pass_through_a_relay_over_tcp() {
     let both = async { tokio::join!(dialler.endpoint.dial_over(address, TransportKind::Tls), attack) };
     let (outcome, ()) = Box::pin(listener.while_listening(both)).await;
     assert!(outcome.is_err(), "{outcome:?}");
-    while listener.heard() == 0 {
+    while listener.error_count() == 0 {
         listener.while_listening(tokio::task::yield_now()).await;
     }
-    listener.is_untouched();
-    dialler.is_untouched();
-    assert_eq!(listener.heard_errors(), [HandshakeError::WrongSecret]);
+    listener.assert_no_admission();
+    dialler.assert_no_admission();
+    assert_eq!(listener.errors(), [HandshakeError::WrongSecret]);
 }

@@ -25,17 +25,17 @@ pub(crate) const ADMITTED: &[u8] = &[VERDICT, 0];
 pub(crate) const WRONG_SECRET: u32 = 0x13;
 
 /// A QUIC endpoint that dials and listens without running the handshake.
-pub(crate) struct Raw(Endpoint);
+pub(crate) struct RawEndpoint(Endpoint);
 
-impl Raw {
+impl RawEndpoint {
     pub(crate) fn new() -> Self {
-        Self::speaking(ALPN)
+        Self::with_alpn(ALPN)
     }
 
-    pub(crate) fn speaking(alpn: &[u8]) -> Self {
+    pub(crate) fn with_alpn(alpn: &[u8]) -> Self {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let here = "127.0.0.1:0".parse().unwrap();
-        let mut endpoint = Endpoint::server(server(&provider, alpn), here).unwrap();
+        let listen = "127.0.0.1:0".parse().unwrap();
+        let mut endpoint = Endpoint::server(server(&provider, alpn), listen).unwrap();
         endpoint.set_default_client_config(client(provider, alpn));
         Self(endpoint)
     }
@@ -49,10 +49,10 @@ impl Raw {
     }
 
     /// Dials `address` and opens the handshake stream.
-    pub(crate) async fn dial(&self, address: SocketAddr) -> Speaker {
+    pub(crate) async fn dial(&self, address: SocketAddr) -> HandshakeStream {
         let connection = self.try_dial(address).await.unwrap();
         let (send, recv) = connection.open_bi().await.unwrap();
-        Speaker { connection, send, recv }
+        HandshakeStream { connection, send, recv }
     }
 
     pub(crate) async fn try_accept(&self) -> Result<Connection, quinn::ConnectionError> {
@@ -60,29 +60,29 @@ impl Raw {
     }
 
     /// Accepts the next connection and its handshake stream.
-    pub(crate) async fn accept(&self) -> Speaker {
+    pub(crate) async fn accept(&self) -> HandshakeStream {
         let connection = self.try_accept().await.unwrap();
         let (send, recv) = connection.accept_bi().await.unwrap();
-        Speaker { connection, send, recv }
+        HandshakeStream { connection, send, recv }
     }
 }
 
 /// A QUIC connection with its handshake stream.
-pub(crate) struct Speaker {
+pub(crate) struct HandshakeStream {
     pub(crate) connection: Connection,
     pub(crate) send: SendStream,
     pub(crate) recv: RecvStream,
 }
 
-impl Speaker {
+impl HandshakeStream {
     /// Sends a handshake message. Write errors are ignored, because the victim may already have refused the
     /// connection.
-    pub(crate) async fn say(&mut self, message: &[u8]) {
+    pub(crate) async fn send_message(&mut self, message: &[u8]) {
         let bytes = [&(message.len() as u16).to_le_bytes(), message].concat();
         let _ = self.send.write_all(&bytes).await;
     }
 
-    pub(crate) async fn hear(&mut self) -> Option<Vec<u8>> {
+    pub(crate) async fn recv_message(&mut self) -> Option<Vec<u8>> {
         let mut length = [0; 2];
         self.recv.read_exact(&mut length).await.ok()?;
         let mut message = vec![0; u16::from_le_bytes(length).into()];
@@ -92,7 +92,7 @@ impl Speaker {
 
     /// Finishes the stream, waits until the victim has acknowledged that, and only then closes the connection
     /// with `code`.
-    pub(crate) async fn ends_before_it_closes(&mut self, code: u32) {
+    pub(crate) async fn finish_then_close(&mut self, code: u32) {
         self.send.finish().unwrap();
         let _ = self.send.stopped().await;
         self.connection.close(code.into(), b"");
@@ -107,16 +107,16 @@ impl Speaker {
     }
 
     /// Runs `handshake` to completion. Panics if it fails.
-    pub(crate) async fn prove(&mut self, mut handshake: Handshake) {
+    pub(crate) async fn authenticate(&mut self, mut handshake: Handshake) {
         loop {
             while let Some(message) = handshake.poll_transmit() {
-                self.say(&message).await;
+                self.send_message(&message).await;
             }
             match handshake.poll_event() {
                 Some(HandshakeEvent::Done(_)) => return,
                 Some(HandshakeEvent::AskAdmission(_)) => handshake.handle_admission(Ok(())),
                 Some(HandshakeEvent::Failed(error)) => panic!("a valid peer was refused: {error}"),
-                None => handshake.handle_message(&self.hear().await.unwrap()),
+                None => handshake.handle_message(&self.recv_message().await.unwrap()),
             }
         }
     }
@@ -141,7 +141,7 @@ fn client_tls(provider: Arc<CryptoProvider>, alpn: &[u8]) -> rustls::ClientConfi
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap()
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Anybody(provider)))
+        .with_custom_certificate_verifier(Arc::new(AnyCertificate(provider)))
         .with_no_client_auth();
     tls.alpn_protocols = vec![alpn.to_vec()];
     tls
@@ -168,9 +168,9 @@ fn server_tls(provider: &Arc<CryptoProvider>, alpn: &[u8]) -> rustls::ServerConf
 
 /// A verifier that accepts any certificate, as real nodes do.
 #[derive(Debug)]
-struct Anybody(Arc<CryptoProvider>);
+struct AnyCertificate(Arc<CryptoProvider>);
 
-impl ServerCertVerifier for Anybody {
+impl ServerCertVerifier for AnyCertificate {
     fn verify_server_cert(
         &self,
         _end_entity: &CertificateDer<'_>,

@@ -11,32 +11,32 @@ use phalanx_transport::{
 };
 use tokio::time::timeout;
 
-use crate::raw::Speaker;
+use crate::raw::HandshakeStream;
 
 /// A timeout that is long enough for a loaded machine, yet lets a failing test end quickly.
-pub(crate) const SOON: Duration = Duration::from_secs(10);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An [`Admit`] implementation that counts admission requests and records handshake errors.
 #[derive(Debug, Default)]
-pub(crate) struct Door {
-    asked: Mutex<u32>,
-    heard: Mutex<Vec<HandshakeError>>,
+pub(crate) struct RecordingAdmit {
+    requests: Mutex<u32>,
+    errors: Mutex<Vec<HandshakeError>>,
 }
 
-impl Admit for Door {
+impl Admit for RecordingAdmit {
     fn admit(&self, _peer: &Boot, _role: Role) -> Result<(), Refusal> {
-        *self.asked.lock().unwrap() += 1;
+        *self.requests.lock().unwrap() += 1;
         Ok(())
     }
     fn refused(&self, _remote: SocketAddr, error: &HandshakeError) {
-        self.heard.lock().unwrap().push(error.clone());
+        self.errors.lock().unwrap().push(error.clone());
     }
 }
 
 pub(crate) struct Victim {
     pub(crate) endpoint: Endpoint,
     pub(crate) secret: Secret,
-    pub(crate) door: Arc<Door>,
+    pub(crate) admit: Arc<RecordingAdmit>,
 }
 
 pub(crate) fn local(name: &str) -> LocalNode {
@@ -58,9 +58,10 @@ impl Victim {
     }
 
     pub(crate) fn at(listen: &str, name: &str, secret: &Secret, config: EndpointConfig) -> Self {
-        let (door, here) = (Arc::new(Door::default()), listen.parse().unwrap());
-        let endpoint = Endpoint::bind(config, local(name), secret.into(), here, &Seams::real(), door.clone());
-        Self { endpoint: endpoint.unwrap(), secret: secret.clone(), door }
+        let (admit, address) = (Arc::new(RecordingAdmit::default()), listen.parse().unwrap());
+        let endpoint =
+            Endpoint::bind(config, local(name), secret.into(), address, &Seams::real(), admit.clone());
+        Self { endpoint: endpoint.unwrap(), secret: secret.clone(), admit }
     }
 
     pub(crate) fn address(&self) -> SocketAddr {
@@ -76,13 +77,13 @@ impl Victim {
                 link = self.endpoint.accept() => panic!("unexpectedly admitted: {link:?}"),
             }
         };
-        timeout(SOON, listen).await.expect("the operation did not finish in time")
+        timeout(TIMEOUT, listen).await.expect("the operation did not finish in time")
     }
 
     /// Listens until the attacker's connection is closed, and returns the handshake error. Panics if the
     /// attacker is granted a second stream.
-    pub(crate) async fn refuses(&self, attacker: &Speaker) -> HandshakeError {
-        let before = self.heard();
+    pub(crate) async fn refuses(&self, attacker: &HandshakeStream) -> HandshakeError {
+        let before = self.error_count();
         let second = attacker.connection.open_bi();
         let closed = async {
             tokio::select! {
@@ -93,32 +94,36 @@ impl Victim {
         };
         self.while_listening(closed).await;
         // The attacker may see the close before the victim has reported the error.
-        while self.heard() == before {
+        while self.error_count() == before {
             self.while_listening(tokio::task::yield_now()).await;
         }
-        self.is_untouched();
-        let heard = self.door.heard.lock().unwrap();
-        assert_eq!(heard.len(), before + 1, "{heard:?}");
-        heard[before].clone()
+        self.assert_no_admission();
+        let errors = self.admit.errors.lock().unwrap();
+        assert_eq!(errors.len(), before + 1, "{errors:?}");
+        errors[before].clone()
     }
 
     /// Dials an attacker and returns the dial's error. Panics if a link is established.
     pub(crate) async fn dial_fails(&self, address: SocketAddr) -> DialError {
-        let outcome: Result<Link, _> = timeout(SOON, self.endpoint.dial(address)).await.unwrap();
-        self.is_untouched();
+        let outcome: Result<Link, _> = timeout(TIMEOUT, self.endpoint.dial(address)).await.unwrap();
+        self.assert_no_admission();
         outcome.expect_err("a link to the attacker was established")
     }
 
-    pub(crate) fn heard(&self) -> usize {
-        self.door.heard.lock().unwrap().len()
+    pub(crate) fn error_count(&self) -> usize {
+        self.admit.errors.lock().unwrap().len()
     }
 
-    pub(crate) fn heard_errors(&self) -> Vec<HandshakeError> {
-        self.door.heard.lock().unwrap().clone()
+    pub(crate) fn errors(&self) -> Vec<HandshakeError> {
+        self.admit.errors.lock().unwrap().clone()
     }
 
     /// Asserts that no peer has reached the admission hook.
-    pub(crate) fn is_untouched(&self) {
-        assert_eq!(*self.door.asked.lock().unwrap(), 0, "an unauthenticated peer reached the admission hook");
+    pub(crate) fn assert_no_admission(&self) {
+        assert_eq!(
+            *self.admit.requests.lock().unwrap(),
+            0,
+            "an unauthenticated peer reached the admission hook"
+        );
     }
 }

@@ -5,16 +5,16 @@ use std::str::FromStr;
 
 use axum::http::{HeaderName, StatusCode, header};
 use axum::response::Response;
-use phalanx::Right;
+use phalanx::OperatorRole;
 use phalanx_data::{DataNameError, DataSet, Entry, ObjectName, SetName};
 use phalanx_operator::forms::{Code, Trouble, data};
 use serde_json::{Value, json};
 
 use super::download;
 use super::watch::{LIMIT, limit};
-use crate::answer::{Rows, form, page, refusal};
-use crate::asked::Asked;
-use crate::route::{Route, Verb, needed, optional};
+use crate::request::ApiRequest;
+use crate::response::{Rows, error_with_status, json_response, page};
+use crate::route::{Route, Verb, optional, required};
 
 /// Headers that make a write conditional or partial. Ignoring one would overwrite what the client wants to keep.
 const WRITE_CONDITIONS: [HeaderName; 4] =
@@ -34,44 +34,44 @@ pub(super) const ROUTES: &[Route] = &[
             LIMIT,
         ],
         r#"[{"name": "2026/cat.jpg", "written": "2026-05-01T12:00:00.000Z", "bytes": 17, "blake3": "…"}]"#,
-        |asked| Box::pin(list(asked)),
+        |request| Box::pin(list(request)),
     ),
     Route::get(
         "data/object",
         "Download an object. Supports HEAD, Range, If-Range, If-Match and If-None-Match",
-        &[needed("name", "The object, as SET/NAME")],
+        &[required("name", "The object, as SET/NAME")],
         r#""any bytes""#,
-        |asked| Box::pin(read(asked)),
+        |request| Box::pin(read(request)),
     )
     .transfer(),
     Route::post(
         "data",
-        Right::Run,
+        OperatorRole::Run,
         "Upload the request body, of any size, as an object",
-        &[needed("name", "The object, as SET/NAME")],
+        &[required("name", "The object, as SET/NAME")],
         r#"{"name": "2026/cat.jpg", "bytes": 17, "workers": ["worker-1", "worker-2"]}"#,
-        |asked| Box::pin(write(asked)),
+        |request| Box::pin(write(request)),
     )
     .with_body(Verb::Put, DataSet::STREAM_BUFFER_BYTES)
     .transfer(),
     Route::post(
         "data",
-        Right::Run,
+        OperatorRole::Run,
         "Remove an object",
-        &[needed("name", "The object, as SET/NAME")],
+        &[required("name", "The object, as SET/NAME")],
         r#"{"removed": 1}"#,
-        |asked| Box::pin(remove(asked)),
+        |request| Box::pin(remove(request)),
     )
     .with_body(Verb::Delete, 0),
 ];
 
 /// A set and a path within it, parsed from `SET` or `SET/PATH`.
-struct Place {
+struct DataPath {
     set: SetName,
     path: String,
 }
 
-impl FromStr for Place {
+impl FromStr for DataPath {
     type Err = DataNameError;
     fn from_str(text: &str) -> Result<Self, DataNameError> {
         let (set, path) = text.split_once('/').unwrap_or((text, ""));
@@ -84,32 +84,32 @@ impl FromStr for Place {
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for DataPath {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.set, self.path)
     }
 }
 
-async fn list(asked: Asked) -> Result<Response, Trouble> {
-    let (_, calls) = asked.both().await?;
-    let Some(place) = asked.query.one::<Place>("place")? else {
+async fn list(request: ApiRequest) -> Result<Response, Trouble> {
+    let (_, calls) = request.client_and_calls().await?;
+    let Some(location) = request.query.one::<DataPath>("place")? else {
         let sets = calls.data_sets().await?;
-        return Ok(form(&sets.iter().map(|(name, policy)| data::set(name, policy)).collect()));
+        return Ok(json_response(&sets.iter().map(|(name, policy)| data::set(name, policy)).collect()));
     };
-    let is_delimited = match asked.query.one::<String>("delimiter")?.as_deref() {
+    let is_delimited = match request.query.one::<String>("delimiter")?.as_deref() {
         None => false,
         Some("/") => true,
         Some(_) => return Err(Trouble::usage("delimiter: only / is supported")),
     };
     // The key of the previous page's last row: the name of an object, or a directory with its slash.
-    let (after, limit) = (asked.query.one::<String>("after")?, limit(&asked.query)?);
+    let (after, limit) = (request.query.one::<String>("after")?, limit(&request.query)?);
     let start = after.as_deref().map(|after| ObjectName::new(after.strip_suffix('/').unwrap_or(after)));
     let start = start.transpose().map_err(|error| Trouble::usage(format!("after: {error}")))?;
-    let prefix = match place.path.is_empty() || place.path.ends_with('/') {
-        true => place.path,
-        false => format!("{}/", place.path),
+    let prefix = match location.path.is_empty() || location.path.ends_with('/') {
+        true => location.path,
+        false => format!("{}/", location.path),
     };
-    let mut listing = calls.data(place.set).list_after(&prefix, start.as_ref()).await?.expecting(limit);
+    let mut listing = calls.data(location.set).list_after(&prefix, start.as_ref()).await?.expecting(limit);
     let mut rows = Rows::default();
     while rows.rows.len() <= limit
         && let Some(object) = listing.try_next().await?
@@ -134,53 +134,57 @@ async fn list(asked: Asked) -> Result<Response, Trouble> {
     rows.more = rows.rows.len() > limit;
     rows.rows.truncate(limit);
     let objects: Value = rows.rows.iter().map(|(_, object)| object.clone()).collect();
-    Ok(page(&asked.query, &objects, &rows))
+    Ok(page(&request.query, &objects, &rows))
 }
 
 /// Returns the set and the object name that the `name` parameter refers to.
-async fn object(asked: &Asked) -> Result<(DataSet, String), Trouble> {
-    let place = asked.query.must::<Place>("name")?;
-    if place.path.is_empty() || place.path.ends_with('/') {
-        return Err(Trouble::usage(format!("{place} is not an object name: use SET/NAME")));
+async fn object(request: &ApiRequest) -> Result<(DataSet, String), Trouble> {
+    let location = request.query.required::<DataPath>("name")?;
+    if location.path.is_empty() || location.path.ends_with('/') {
+        return Err(Trouble::usage(format!("{location} is not an object name: use SET/NAME")));
     }
-    let (_, calls) = asked.both().await?;
-    Ok((calls.data(place.set), place.path))
+    let (_, calls) = request.client_and_calls().await?;
+    Ok((calls.data(location.set), location.path))
 }
 
-async fn read(asked: Asked) -> Result<Response, Trouble> {
-    let (set, name) = object(&asked).await?;
-    download::respond(&asked.method, &asked.headers, set.open(&name).await?).await
+async fn read(request: ApiRequest) -> Result<Response, Trouble> {
+    let (set, name) = object(&request).await?;
+    download::respond(&request.method, &request.headers, set.open(&name).await?).await
 }
 
 /// Returns an error response if the write has a conditional or range header.
-fn refuse_conditional(asked: &Asked) -> Option<Response> {
-    let name = WRITE_CONDITIONS.into_iter().find(|name| asked.headers.contains_key(name))?;
+fn refuse_conditional(request: &ApiRequest) -> Option<Response> {
+    let name = WRITE_CONDITIONS.into_iter().find(|name| request.headers.contains_key(name))?;
     let message =
         format!("{name} is not supported on writes, since the last write always wins: nothing was changed");
-    Some(refusal(StatusCode::NOT_IMPLEMENTED, Code::Usage, &message))
+    Some(error_with_status(StatusCode::NOT_IMPLEMENTED, Code::Usage, &message))
 }
 
-async fn write(asked: Asked) -> Result<Response, Trouble> {
-    if let Some(refusal) = refuse_conditional(&asked) {
+async fn write(request: ApiRequest) -> Result<Response, Trouble> {
+    if let Some(refusal) = refuse_conditional(&request) {
         return Ok(refusal);
     }
-    let (set, name) = object(&asked).await?;
-    let (length, chunks) = asked.upload.take();
-    let kept = set.put_stream(&name, length, chunks).await?;
-    Ok(form(&written(&name, &kept.entry, kept.workers.iter().map(ToString::to_string).collect())))
+    let (set, name) = object(&request).await?;
+    let (length, chunks) = request.upload.take();
+    let stored = set.put_stream(&name, length, chunks).await?;
+    Ok(json_response(&written(
+        &name,
+        &stored.entry,
+        stored.workers.iter().map(ToString::to_string).collect(),
+    )))
 }
 
 fn written(name: &str, entry: &Entry, workers: Vec<String>) -> Value {
-    let mut shown = data::entry(entry);
-    (shown["name"], shown["workers"]) = (name.into(), workers.into());
-    shown
+    let mut view = data::entry(entry);
+    (view["name"], view["workers"]) = (name.into(), workers.into());
+    view
 }
 
-async fn remove(asked: Asked) -> Result<Response, Trouble> {
-    if let Some(refusal) = refuse_conditional(&asked) {
+async fn remove(request: ApiRequest) -> Result<Response, Trouble> {
+    if let Some(refusal) = refuse_conditional(&request) {
         return Ok(refusal);
     }
-    let (set, name) = object(&asked).await?;
+    let (set, name) = object(&request).await?;
     set.remove(&name).await?;
-    Ok(form(&json!({"removed": 1})))
+    Ok(json_response(&json!({"removed": 1})))
 }

@@ -4,20 +4,20 @@ use axum::response::Response;
 use phalanx_data::SetName;
 use phalanx_operator::forms::{Trouble, data};
 
-use crate::answer::form;
-use crate::asked::Asked;
-use crate::route::{Route, needed};
+use crate::request::ApiRequest;
+use crate::response::json_response;
+use crate::route::{Route, required};
 
 pub(super) const ROUTES: &[Route] = &[Route::get(
     "data/health",
     "Get a set's health: its state, its unavailable shards, and the replicas on each worker",
-    &[needed("set", "The name of the set")],
+    &[required("set", "The name of the set")],
     r#"{"set": "photos", "state": "degraded", "parts": 64, "parts_whole": 60, "unavailable": [], "workers": [{"node": "worker-1", "filling": 4}]}"#,
-    |asked| Box::pin(health(asked)),
+    |request| Box::pin(health(request)),
 )];
 
-async fn health(asked: Asked) -> Result<Response, Trouble> {
-    let set: SetName = asked.query.must("set")?;
-    let (_, calls) = asked.both().await?;
-    Ok(form(&data::health(&set, &calls.data_set_health(&set).await?)))
+async fn health(request: ApiRequest) -> Result<Response, Trouble> {
+    let set: SetName = request.query.required("set")?;
+    let (_, calls) = request.client_and_calls().await?;
+    Ok(json_response(&data::health(&set, &calls.data_set_health(&set).await?)))
 }

@@ -4,8 +4,8 @@ use axum::response::Response;
 use phalanx_operator::forms::{Trouble, status};
 use serde_json::json;
 
-use crate::answer::form;
-use crate::asked::Asked;
+use crate::request::ApiRequest;
+use crate::response::json_response;
 use crate::route::Route;
 
 pub(super) const ROUTES: &[Route] = &[Route::get(
@@ -14,10 +14,10 @@ pub(super) const ROUTES: &[Route] = &[Route::get(
      discovered addresses",
     &[],
     r#"{"discovery": [{"name": "dns", "found": 3, "error": null}], "sockets": []}"#,
-    |asked| Box::pin(discovery(asked)),
+    |request| Box::pin(discovery(request)),
 )];
 
-async fn discovery(asked: Asked) -> Result<Response, Trouble> {
-    let status = status(&asked.client().await?.status().await?, &[]);
-    Ok(form(&json!({"discovery": status["discovery"], "sockets": status["sockets"]})))
+async fn discovery(request: ApiRequest) -> Result<Response, Trouble> {
+    let status = status(&request.client().await?.status().await?, &[]);
+    Ok(json_response(&json!({"discovery": status["discovery"], "sockets": status["sockets"]})))
 }

@@ -9,7 +9,7 @@ use futures_util::{StreamExt, stream};
 use phalanx_data::{DataError, Reading};
 use phalanx_operator::forms::{Code, Trouble};
 
-use crate::answer::{empty, refusal};
+use crate::response::{empty, error_with_status};
 
 /// The response header that is set when too few in-sync replicas responded to rule out a newer write.
 const STALE: HeaderName = HeaderName::from_static("phalanx-stale");
@@ -17,8 +17,8 @@ const STALE: HeaderName = HeaderName::from_static("phalanx-stale");
 /// The response that a request's conditional and range headers call for.
 #[derive(Debug, PartialEq, Eq)]
 enum Selection {
-    Whole,
-    Part(Range<u64>),
+    Full,
+    Partial(Range<u64>),
     Unsatisfiable,
     NotModified,
     PreconditionFailed,
@@ -33,8 +33,8 @@ pub(super) async fn respond(
     let etag =
         format!("\"{}\"", reading.entry().digest().map(|digest| digest.to_string()).unwrap_or_default());
     let mut response = match select(method, request, &etag, length) {
-        Selection::Whole => content(method, reading, 0..length).await?,
-        Selection::Part(range) => {
+        Selection::Full => content(method, reading, 0..length).await?,
+        Selection::Partial(range) => {
             let mut response = content(method, reading, range.clone()).await?;
             *response.status_mut() = StatusCode::PARTIAL_CONTENT;
             set(
@@ -46,12 +46,12 @@ pub(super) async fn respond(
         }
         Selection::Unsatisfiable => {
             let message = format!("the range lies outside the object, which has {length} bytes");
-            let mut response = refusal(StatusCode::RANGE_NOT_SATISFIABLE, Code::Usage, &message);
+            let mut response = error_with_status(StatusCode::RANGE_NOT_SATISFIABLE, Code::Usage, &message);
             set(&mut response, header::CONTENT_RANGE, &format!("bytes */{length}"));
             response
         }
         Selection::NotModified => empty(StatusCode::NOT_MODIFIED),
-        Selection::PreconditionFailed => refusal(
+        Selection::PreconditionFailed => error_with_status(
             StatusCode::PRECONDITION_FAILED,
             Code::Failed,
             "the object's ETag does not match If-Match",
@@ -106,8 +106,8 @@ fn select(method: &Method, request: &HeaderMap, etag: &str, length: u64) -> Sele
     let range = request.get(header::RANGE).filter(|_| is_same_version && method == Method::GET);
     match range.and_then(|range| byte_range(range.to_str().ok()?, length)) {
         Some(range) if range.is_empty() => Selection::Unsatisfiable,
-        Some(range) => Selection::Part(range),
-        None => Selection::Whole,
+        Some(range) => Selection::Partial(range),
+        None => Selection::Full,
     }
 }
 
@@ -131,29 +131,29 @@ fn byte_range(header: &str, length: u64) -> Option<Range<u64>> {
 
 #[cfg(test)]
 mod tests {
-    use super::Selection::{NotModified, Part, PreconditionFailed, Unsatisfiable, Whole};
+    use super::Selection::{Full, NotModified, Partial, PreconditionFailed, Unsatisfiable};
     use super::*;
 
     #[test]
-    fn headers_select_what_the_standard_says() {
+    fn conditional_and_range_headers_follow_rfc_9110() {
         let cases: [(&[(&str, &str)], Selection); 17] = [
-            (&[], Whole),
-            (&[("range", "bytes=2-4")], Part(2..5)),
-            (&[("range", "bytes=2-")], Part(2..10)),
-            (&[("range", "bytes=-3")], Part(7..10)),
-            (&[("range", "bytes=-30")], Part(0..10)),
-            (&[("range", "bytes=9-99999999999999999999999")], Part(9..10)),
+            (&[], Full),
+            (&[("range", "bytes=2-4")], Partial(2..5)),
+            (&[("range", "bytes=2-")], Partial(2..10)),
+            (&[("range", "bytes=-3")], Partial(7..10)),
+            (&[("range", "bytes=-30")], Partial(0..10)),
+            (&[("range", "bytes=9-99999999999999999999999")], Partial(9..10)),
             (&[("range", "bytes=10-")], Unsatisfiable),
             (&[("range", "bytes=-0")], Unsatisfiable),
-            (&[("range", "bytes=4-2")], Whole),
-            (&[("range", "bytes=0-1,4-5")], Whole),
-            (&[("range", "lines=0-1")], Whole),
-            (&[("range", "bytes=0-0"), ("if-range", "\"a\"")], Part(0..1)),
-            (&[("range", "bytes=0-0"), ("if-range", "\"b\"")], Whole),
+            (&[("range", "bytes=4-2")], Full),
+            (&[("range", "bytes=0-1,4-5")], Full),
+            (&[("range", "lines=0-1")], Full),
+            (&[("range", "bytes=0-0"), ("if-range", "\"a\"")], Partial(0..1)),
+            (&[("range", "bytes=0-0"), ("if-range", "\"b\"")], Full),
             (&[("range", "bytes=0-0"), ("if-none-match", "\"b\", W/\"a\"")], NotModified),
-            (&[("if-none-match", "\"b\"")], Whole),
+            (&[("if-none-match", "\"b\"")], Full),
             (&[("if-match", "W/\"a\"")], PreconditionFailed),
-            (&[("if-match", "*")], Whole),
+            (&[("if-match", "*")], Full),
         ];
         for (headers, expected) in cases {
             let pair = |(name, value): &(&str, &str)| (name.parse().unwrap(), value.parse().unwrap());

@@ -8,9 +8,9 @@ use phalanx_operator::forms::{
 };
 use phalanx_operator::{Calls, JobLine, Nodes};
 
-use crate::answer::form;
-use crate::asked::Asked;
 use crate::query::Query;
+use crate::request::ApiRequest;
+use crate::response::json_response;
 use crate::route::{Route, optional};
 
 pub(super) const ROUTES: &[Route] = &[Route::get(
@@ -30,7 +30,7 @@ pub(super) const ROUTES: &[Route] = &[Route::get(
         optional("used_max", "The worker's maximum resource usage, in percent"),
     ],
     r#"{"chosen": "worker-1", "never": null, "workers": [{"node": "worker-1", "place": 1, "score": 0.9}], "waiting": []}"#,
-    |asked| Box::pin(explain(asked)),
+    |request| Box::pin(explain(request)),
 )];
 
 fn choice(query: &Query) -> Result<Choice, Trouble> {
@@ -58,15 +58,15 @@ async fn workers(calls: &Calls, nodes: Nodes, object: Option<String>) -> Result<
     }
 }
 
-async fn explain(asked: Asked) -> Result<Response, Trouble> {
-    let (choice, class) = (choice(&asked.query)?, asked.query.one::<String>("class")?);
+async fn explain(request: ApiRequest) -> Result<Response, Trouble> {
+    let (choice, class) = (choice(&request.query)?, request.query.one::<String>("class")?);
     let class = class.unwrap_or_else(|| "process/1".to_owned());
     let requirements = choice.requirements(Some(class_of(&class).map_err(Trouble::usage)?))?;
     let preferences = choice.preferences()?;
-    let (mut client, calls) = asked.both().await?;
+    let (mut client, calls) = request.client_and_calls().await?;
     let workers = workers(&calls, client.nodes().await?, choice.near).await?;
     let jobs = client.jobs().await?;
-    let alike: Vec<&JobLine> = jobs.iter().filter(|job| job.class == class).collect();
-    let waits = reasons(&mut client, alike).await?;
-    Ok(form(&explanation(&workers.explain(&requirements, &preferences), &waits)))
+    let same_class: Vec<&JobLine> = jobs.iter().filter(|job| job.class == class).collect();
+    let waits = reasons(&mut client, same_class).await?;
+    Ok(json_response(&explanation(&workers.explain(&requirements, &preferences), &waits)))
 }

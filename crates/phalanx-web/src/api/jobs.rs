@@ -7,9 +7,9 @@ use phalanx_operator::forms::{Trouble, ages, job as described, job_row, reason, 
 use serde_json::Value;
 
 use super::watch::{LIMIT, limit};
-use crate::answer::{Rows, form, page};
-use crate::asked::Asked;
-use crate::route::{Parameter, Route, needed, optional};
+use crate::request::ApiRequest;
+use crate::response::{Rows, json_response, page};
+use crate::route::{Parameter, Route, optional, required};
 
 pub(super) const FILTER: [Parameter; 4] = [
     optional("status", "Only jobs in this state, such as placed"),
@@ -24,20 +24,20 @@ pub(super) const ROUTES: &[Route] = &[
         "List the jobs of the cluster, sorted by name",
         &FILTER,
         r#"[{"name": "shop/web", "status": "placed", "running": 3, "desired": 3, "class": "process/1", "version": 1, "waits": null}]"#,
-        |asked| Box::pin(list(asked)),
+        |request| Box::pin(list(request)),
     ),
     Route::get(
         "job",
         "Get a job's spec, status and instances",
-        &[needed("name", "The name of the job")],
+        &[required("name", "The name of the job")],
         r#"{"name": "shop/web", "status": "placed", "instances": []}"#,
-        |asked| Box::pin(describe(asked)),
+        |request| Box::pin(describe(request)),
     ),
 ];
 
-async fn list(asked: Asked) -> Result<Response, Trouble> {
-    let rows = rows(&asked).await?;
-    Ok(page(&asked.query, &body(&rows), &rows))
+async fn list(request: ApiRequest) -> Result<Response, Trouble> {
+    let rows = rows(&request).await?;
+    Ok(page(&request.query, &body(&rows), &rows))
 }
 
 pub(super) fn body(rows: &Rows) -> Value {
@@ -45,11 +45,11 @@ pub(super) fn body(rows: &Rows) -> Value {
 }
 
 /// Returns the page of the job list that the request's query selects.
-pub(super) async fn rows(asked: &Asked) -> Result<Rows, Trouble> {
-    let query = &asked.query;
+pub(super) async fn rows(request: &ApiRequest) -> Result<Rows, Trouble> {
+    let query = &request.query;
     let (status, class) = (query.one::<String>("status")?, query.one::<String>("class")?);
     let (after, limit) = (query.one::<JobName>("after")?, limit(query)?);
-    let mut client = asked.client().await?;
+    let mut client = request.client().await?;
     let mut jobs = client.jobs().await?;
     jobs.retain(|job| {
         status.as_ref().is_none_or(|status| *status == job.status)
@@ -61,14 +61,14 @@ pub(super) async fn rows(asked: &Asked) -> Result<Rows, Trouble> {
     jobs.truncate(limit);
     let waits = reasons(&mut client, &jobs).await?;
     let row = |job: &JobLine| (job.name.to_string(), job_row(job, waits.get(&job.name).map(String::as_str)));
-    Ok(Rows { rows: jobs.iter().map(row).collect(), total, more, silent: Vec::new() })
+    Ok(Rows { rows: jobs.iter().map(row).collect(), total, more, unreachable: Vec::new() })
 }
 
-async fn describe(asked: Asked) -> Result<Response, Trouble> {
-    let name = asked.query.must::<JobName>("name")?;
-    let (mut client, calls) = asked.both().await?;
+async fn describe(request: ApiRequest) -> Result<Response, Trouble> {
+    let name = request.query.required::<JobName>("name")?;
+    let (mut client, calls) = request.client_and_calls().await?;
     let details = client.job(name).await?;
     let waits = reason(&mut client, &details).await?;
     let ages = ages(&calls, &details.instances).await;
-    Ok(form(&described(&details, &ages, waits.as_deref())))
+    Ok(json_response(&described(&details, &ages, waits.as_deref())))
 }

@@ -48,11 +48,11 @@ pub(crate) const ROUTES: &[&[Route]] = &[
 ];
 
 /// Returns the OpenAPI 3.1 document, which is generated from the route table.
-pub(crate) fn description() -> Value {
+pub(crate) fn openapi() -> Value {
     let mut paths = Map::new();
     for route in all() {
-        let place = paths.entry(format!("/{}", route.path)).or_insert_with(|| json!({}));
-        place[route.verb.as_str().to_ascii_lowercase()] = operation(route);
+        let path_item = paths.entry(format!("/{}", route.path)).or_insert_with(|| json!({}));
+        path_item[route.verb.as_str().to_ascii_lowercase()] = operation(route);
     }
     json!({
         "openapi": "3.1.0",
@@ -74,16 +74,16 @@ fn operation(route: &Route) -> Value {
         json!({
             "name": parameter.name,
             "in": "query",
-            "description": parameter.about,
-            "required": parameter.is_needed,
+            "description": parameter.description,
+            "required": parameter.is_required,
             "schema": {"type": "string"},
         })
     };
     let kind = if route.sample.starts_with("data:") { "text/event-stream" } else { "application/json" };
     let sample = serde_json::from_str(route.sample).unwrap_or_else(|_| Value::from(route.sample));
     let mut operation = json!({
-        "summary": route.about,
-        "description": format!("Requires at least the `{}` role.", route.right),
+        "summary": route.summary,
+        "description": format!("Requires at least the `{}` role.", route.role),
         "parameters": route.parameters.iter().map(parameter).collect::<Vec<_>>(),
         "responses": {
             "200": {"description": "The request succeeded.", "content": {kind: {"example": sample}}},
@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_question_is_in_the_list_once_and_has_a_sample() {
+    fn each_route_is_unique_and_has_a_valid_sample() {
         let mut names = BTreeSet::new();
         for route in all() {
             let name = format!("{} {}", route.verb.as_str(), route.path);
@@ -119,8 +119,9 @@ mod tests {
             );
             assert!(names.insert(name.clone()), "{name} is defined twice");
         }
-        let described = description();
-        let places = described["paths"].as_object().map(|paths| paths.values().filter_map(Value::as_object));
-        assert_eq!(places.into_iter().flatten().map(Map::len).sum::<usize>(), names.len());
+        let document = openapi();
+        let path_items =
+            document["paths"].as_object().map(|paths| paths.values().filter_map(Value::as_object));
+        assert_eq!(path_items.into_iter().flatten().map(Map::len).sum::<usize>(), names.len());
     }
 }

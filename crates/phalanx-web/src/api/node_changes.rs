@@ -4,41 +4,41 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::response::Response;
-use phalanx::{Labels, NodeId, Right};
+use phalanx::{Labels, NodeId, OperatorRole};
 use phalanx_operator::forms::leaving::{DrainKind, explain, form as progress_form};
 use phalanx_operator::forms::{LabelChange, TimeSpan, Trouble, shown, word};
 use serde_json::{Value, json};
 
-use crate::answer::form;
-use crate::asked::Asked;
-use crate::departures::Order;
+use crate::drains::Operation;
 use crate::query::Query;
-use crate::route::{Parameter, Route, needed, optional};
+use crate::request::ApiRequest;
+use crate::response::json_response;
+use crate::route::{Parameter, Route, optional, required};
 
-const NAME: Parameter = needed("name", "The name of the node");
+const NAME: Parameter = required("name", "The name of the node");
 
 const PROGRESS: &str = r#"{"status": "standby", "tasks": 1, "told": 0, "blocking": [{"task": "worker-1/control-1@1a2b#7", "class": "process/1", "ends_in_ms": null}]}"#;
 
 pub(super) const ROUTES: &[Route] = &[
     Route::post(
         "node/ready",
-        Right::Admin,
+        OperatorRole::Admin,
         "Make a worker accept tasks again",
         &[NAME],
         r#"{"node": "worker-1", "status": "ready"}"#,
-        |asked| Box::pin(turn(asked, true)),
+        |request| Box::pin(set_accepting(request, true)),
     ),
     Route::post(
         "node/standby",
-        Right::Admin,
+        OperatorRole::Admin,
         "Make a worker refuse new tasks. Running tasks continue",
         &[NAME],
         r#"{"node": "worker-1", "status": "standby"}"#,
-        |asked| Box::pin(turn(asked, false)),
+        |request| Box::pin(set_accepting(request, false)),
     ),
     Route::post(
         "node/drain",
-        Right::Admin,
+        OperatorRole::Admin,
         "Start draining a worker: job tasks and replicas move to other workers, and other tasks run to \
          completion. The drain continues after the response",
         &[
@@ -52,26 +52,26 @@ pub(super) const ROUTES: &[Route] = &[
             ),
         ],
         PROGRESS,
-        |asked| Box::pin(drain(asked)),
+        |request| Box::pin(drain(request)),
     ),
     Route::post(
         "node/stop",
-        Right::Admin,
+        OperatorRole::Admin,
         "Start stopping a worker and its tasks. The operation continues after the response",
         &[NAME, optional("deadline", "The grace period for stopping the worker's tasks. Defaults to 30s")],
         PROGRESS,
-        |asked| Box::pin(stop(asked)),
+        |request| Box::pin(stop(request)),
     ),
     Route::get(
         "node/progress",
         "Get the progress of a draining or stopping worker, and why its remaining tasks have not moved",
         &[NAME],
         r#"{"status": "standby", "tasks": 0, "told": 0, "blocking": [], "error": null}"#,
-        |asked| Box::pin(progress(asked)),
+        |request| Box::pin(progress(request)),
     ),
     Route::post(
         "node/label",
-        Right::Admin,
+        OperatorRole::Admin,
         "Change a node's labels, permanently or until it restarts",
         &[
             NAME,
@@ -84,78 +84,78 @@ pub(super) const ROUTES: &[Route] = &[
             optional("reset", "Set to true to remove all permanent label changes"),
         ],
         r#"{"node": "worker-1", "labels": "core;group=a"}"#,
-        |asked| Box::pin(label(asked)),
+        |request| Box::pin(label(request)),
     ),
     Route::post(
         "node/forget",
-        Right::Admin,
+        OperatorRole::Admin,
         "Forget a disconnected worker that will not return",
         &[NAME],
         r#"{"node": "worker-1", "forgotten": true}"#,
-        |asked| Box::pin(forget(asked)),
+        |request| Box::pin(forget(request)),
     ),
 ];
 
-fn duration(query: &Query, name: &str, usual: Duration) -> Result<Duration, Trouble> {
-    Ok(query.one::<TimeSpan>(name)?.map_or(usual, Duration::from))
+fn duration(query: &Query, name: &str, default: Duration) -> Result<Duration, Trouble> {
+    Ok(query.one::<TimeSpan>(name)?.map_or(default, Duration::from))
 }
 
-async fn turn(asked: Asked, takes_tasks: bool) -> Result<Response, Trouble> {
-    let name = asked.query.must::<NodeId>("name")?;
-    let worker = asked.client().await?.calls().await?.worker(&name);
-    let status = if takes_tasks { worker.take_tasks().await? } else { worker.standby().await? };
-    if takes_tasks {
-        asked.shared.departures.end(&name);
+async fn set_accepting(request: ApiRequest, accepts_tasks: bool) -> Result<Response, Trouble> {
+    let name = request.query.required::<NodeId>("name")?;
+    let worker = request.client().await?.calls().await?.worker(&name);
+    let status = if accepts_tasks { worker.take_tasks().await? } else { worker.standby().await? };
+    if accepts_tasks {
+        request.shared.drains.cancel(&name);
     }
-    Ok(form(&json!({"node": name.as_str(), "status": word(status)})))
+    Ok(json_response(&json!({"node": name.as_str(), "status": word(status)})))
 }
 
-async fn drain(asked: Asked) -> Result<Response, Trouble> {
-    let query = &asked.query;
+async fn drain(request: ApiRequest) -> Result<Response, Trouble> {
+    let query = &request.query;
     let deadline = duration(query, "deadline", Duration::from_secs(600))?;
     let grace = duration(query, "grace", Duration::from_secs(30))?;
     let is_forced = query.one("force")?.unwrap_or(false);
     let persists = query.one("persist")?.unwrap_or(false);
     let kind = if persists { DrainKind::PersistRequested } else { DrainKind::UntilRestart };
-    begin(&asked, Order::Drain { deadline, grace: is_forced.then_some(grace), kind }).await
+    begin(&request, Operation::Drain { deadline, grace: is_forced.then_some(grace), kind }).await
 }
 
-async fn stop(asked: Asked) -> Result<Response, Trouble> {
-    let deadline = duration(&asked.query, "deadline", Duration::from_secs(30))?;
-    begin(&asked, Order::Stop { deadline }).await
+async fn stop(request: ApiRequest) -> Result<Response, Trouble> {
+    let deadline = duration(&request.query, "deadline", Duration::from_secs(30))?;
+    begin(&request, Operation::Stop { deadline }).await
 }
 
-async fn begin(asked: &Asked, order: Order) -> Result<Response, Trouble> {
-    let name = asked.query.must::<NodeId>("name")?;
-    Ok(form(&asked.shared.departures.begin(asked.client().await?, name, order).await?))
+async fn begin(request: &ApiRequest, order: Operation) -> Result<Response, Trouble> {
+    let name = request.query.required::<NodeId>("name")?;
+    Ok(json_response(&request.shared.drains.begin(request.client().await?, name, order).await?))
 }
 
-async fn progress(asked: Asked) -> Result<Response, Trouble> {
-    let name = asked.query.must::<NodeId>("name")?;
-    let (mut client, calls) = asked.both().await?;
+async fn progress(request: ApiRequest) -> Result<Response, Trouble> {
+    let name = request.query.required::<NodeId>("name")?;
+    let (mut client, calls) = request.client_and_calls().await?;
     let worker = calls.worker(&name);
     let progress = worker.stop_progress().await?;
-    let mut shown_progress = progress_form(&name, &progress);
+    let mut view = progress_form(&name, &progress);
     if progress.tasks > 0 {
-        let staying = explain(&mut client, worker.tasks().await?).await?;
+        let remaining = explain(&mut client, worker.tasks().await?).await?;
         let why: BTreeMap<String, String> =
-            staying.into_iter().map(|task| (shown(&name, &task.task), task.why)).collect();
-        for task in shown_progress["blocking"].as_array_mut().into_iter().flatten() {
+            remaining.into_iter().map(|task| (shown(&name, &task.task), task.why)).collect();
+        for task in view["blocking"].as_array_mut().into_iter().flatten() {
             let known = task["task"].as_str().and_then(|task| why.get(task)).cloned();
             task["why"] = known.map_or(Value::Null, Value::from);
         }
     }
-    shown_progress["error"] = asked.shared.departures.error(&name).map_or(Value::Null, Value::from);
-    Ok(form(&shown_progress))
+    view["error"] = request.shared.drains.error(&name).map_or(Value::Null, Value::from);
+    Ok(json_response(&view))
 }
 
-async fn label(asked: Asked) -> Result<Response, Trouble> {
-    let query = &asked.query;
-    let (name, changes) = (query.must::<NodeId>("name")?, query.all::<LabelChange>("change")?);
-    let (mut client, calls) = asked.both().await?;
+async fn label(request: ApiRequest) -> Result<Response, Trouble> {
+    let query = &request.query;
+    let (name, changes) = (query.required::<NodeId>("name")?, query.all::<LabelChange>("change")?);
+    let (mut client, calls) = request.client_and_calls().await?;
     if query.one("reset")?.unwrap_or(false) {
         client.set_labels(name.clone(), None).await?;
-        return Ok(form(&json!({"node": name.as_str(), "reset": true})));
+        return Ok(json_response(&json!({"node": name.as_str(), "reset": true})));
     }
     if changes.is_empty() {
         return Err(Trouble::usage("the parameter change is missing: add ?change=gpu, or ?reset=true"));
@@ -172,11 +172,11 @@ async fn label(asked: Asked) -> Result<Response, Trouble> {
     }
     // The worker's owner also applies the labels shortly. Setting them now makes the next request see them.
     worker.set_labels(labels.clone()).await?;
-    Ok(form(&json!({"node": name.as_str(), "labels": labels.to_string()})))
+    Ok(json_response(&json!({"node": name.as_str(), "labels": labels.to_string()})))
 }
 
-async fn forget(asked: Asked) -> Result<Response, Trouble> {
-    let name = asked.query.must::<NodeId>("name")?;
-    asked.client().await?.forget(name.clone()).await?;
-    Ok(form(&json!({"node": name.as_str(), "forgotten": true})))
+async fn forget(request: ApiRequest) -> Result<Response, Trouble> {
+    let name = request.query.required::<NodeId>("name")?;
+    request.client().await?.forget(name.clone()).await?;
+    Ok(json_response(&json!({"node": name.as_str(), "forgotten": true})))
 }

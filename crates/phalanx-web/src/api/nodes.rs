@@ -9,11 +9,11 @@ use phalanx_operator::forms::{Known, Trouble, details, node as row};
 use serde_json::{Value, json};
 
 use super::watch::{LIMIT, limit};
-use crate::answer::{Rows, form, page};
-use crate::asked::Asked;
-use crate::lookout::Seen;
+use crate::node_cache::Snapshot;
 use crate::query::Query;
-use crate::route::{Parameter, Route, needed, optional};
+use crate::request::ApiRequest;
+use crate::response::{Rows, json_response, page};
+use crate::route::{Parameter, Route, optional, required};
 
 pub(super) const FILTER: [Parameter; 5] = [
     optional("where", "Only nodes whose labels match this selector, such as gpu && zone=a"),
@@ -32,30 +32,30 @@ pub(super) const ROUTES: &[Route] = &[
         "List all nodes of the cluster, including missing workers, sorted by name",
         &FILTER,
         r#"{"nodes": [{"node": "worker-1", "role": "worker", "state": "ready"}], "silent": []}"#,
-        |asked| Box::pin(list(asked)),
+        |request| Box::pin(list(request)),
     ),
     Route::get(
         "node",
         "Get a node's status, labels and tasks",
-        &[needed("name", "The name of the node")],
+        &[required("name", "The name of the node")],
         r#"{"node": "worker-1", "role": "worker", "state": "ready", "tasks": []}"#,
-        |asked| Box::pin(describe(asked)),
+        |request| Box::pin(describe(request)),
     ),
 ];
 
-async fn list(asked: Asked) -> Result<Response, Trouble> {
-    let rows = rows(&asked, AGE_MAX).await?;
-    Ok(page(&asked.query, &body(&rows), &rows))
+async fn list(request: ApiRequest) -> Result<Response, Trouble> {
+    let rows = rows(&request, AGE_MAX).await?;
+    Ok(page(&request.query, &body(&rows), &rows))
 }
 
 pub(super) fn body(rows: &Rows) -> Value {
     let nodes: Vec<&Value> = rows.rows.iter().map(|(_, row)| row).collect();
-    json!({"nodes": nodes, "silent": rows.silent})
+    json!({"nodes": nodes, "silent": rows.unreachable})
 }
 
 /// The filter and pagination parameters of a node list request.
 #[derive(Debug, Default)]
-struct Wanted {
+struct NodeFilter {
     selector: Option<Selector>,
     owner: Option<NodeId>,
     status: Option<String>,
@@ -63,8 +63,8 @@ struct Wanted {
     limit: usize,
 }
 
-impl Wanted {
-    fn read(query: &Query) -> Result<Self, Trouble> {
+impl NodeFilter {
+    fn from_query(query: &Query) -> Result<Self, Trouble> {
         Ok(Self {
             selector: query.one("where")?,
             owner: query.one("owner")?,
@@ -74,7 +74,7 @@ impl Wanted {
         })
     }
 
-    fn has(&self, known: &Known<'_>) -> bool {
+    fn matches(&self, known: &Known<'_>) -> bool {
         let (worker, missing) = (known.worker, known.missing);
         let labels = worker.map(|worker| &worker.labels).or(missing.map(|missing| &missing.labels));
         let host = worker.map(|worker| &worker.owner).or(missing.map(|missing| &missing.owner));
@@ -84,33 +84,33 @@ impl Wanted {
     }
 
     /// Returns the page of matching nodes.
-    fn page(&self, seen: &Seen) -> Rows {
-        let mut found = seen.rows();
-        found.retain(|_, known| self.has(known));
+    fn page(&self, snapshot: &Snapshot) -> Rows {
+        let mut found = snapshot.rows();
+        found.retain(|_, known| self.matches(known));
         let begin = self.after.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
         let mut rest = found.range::<&NodeId, _>((begin, Bound::Unbounded));
         let rows =
             rest.by_ref().take(self.limit).map(|(name, known)| (name.to_string(), row(*known))).collect();
-        let silent = seen.nodes.silent.iter().map(ToString::to_string).collect();
-        Rows { rows, total: Some(found.len()), more: rest.next().is_some(), silent }
+        let unreachable = snapshot.nodes.silent.iter().map(ToString::to_string).collect();
+        Rows { rows, total: Some(found.len()), more: rest.next().is_some(), unreachable }
     }
 }
 
 /// Returns the page of the node list that the request's query selects.
-pub(super) async fn rows(asked: &Asked, age_max: Duration) -> Result<Rows, Trouble> {
-    let wanted = Wanted::read(&asked.query)?;
-    Ok(wanted.page(&*asked.shared.lookout.look(&asked.shared.way, age_max).await?))
+pub(super) async fn rows(request: &ApiRequest, age_max: Duration) -> Result<Rows, Trouble> {
+    let filter = NodeFilter::from_query(&request.query)?;
+    Ok(filter.page(&*request.shared.node_cache.get(&request.shared.connector, age_max).await?))
 }
 
-async fn describe(asked: Asked) -> Result<Response, Trouble> {
-    let name = asked.query.must::<NodeId>("name")?;
-    let mut client = asked.client().await?;
+async fn describe(request: ApiRequest) -> Result<Response, Trouble> {
+    let name = request.query.required::<NodeId>("name")?;
+    let mut client = request.client().await?;
     let found = client.node(name).await?;
     let missing = match found.lost {
         Some(_) => client.missing_node(found.node.clone()).await?,
         None => None,
     };
-    Ok(form(&details(&found, missing.as_ref())))
+    Ok(json_response(&details(&found, missing.as_ref())))
 }
 
 #[cfg(test)]
@@ -138,19 +138,20 @@ mod tests {
     }
 
     #[test]
-    fn a_page_of_ten_thousand_nodes_is_small_and_leads_to_the_next() {
-        let seen = Seen::of(Nodes { nodes: (0..10_000).map(node).collect(), silent: Vec::new() });
-        let wanted = |query: &str| Wanted::read(&Query::new(query)).unwrap();
+    fn page_of_ten_thousand_nodes_is_small_and_paginates() {
+        let snapshot =
+            Snapshot::from_nodes(Nodes { nodes: (0..10_000).map(node).collect(), silent: Vec::new() });
+        let filter = |query: &str| NodeFilter::from_query(&Query::new(query)).unwrap();
         let began = tokio::time::Instant::now();
-        let first = wanted("where=group%3Da").page(&seen);
+        let first = filter("where=group%3Da").page(&snapshot);
         let text = body(&first).to_string();
         println!("{} bytes in {:?}", text.len(), began.elapsed());
         assert!(text.len() < 50_000, "{} bytes", text.len());
         assert_eq!((first.rows.len(), first.total, first.more), (100, Some(10_000), true));
-        let last = wanted("status=standby&after=worker-09980&limit=5").page(&seen);
+        let last = filter("status=standby&after=worker-09980&limit=5").page(&snapshot);
         let names: Vec<&str> = last.rows.iter().map(|(name, _)| name.as_str()).collect();
         assert_eq!((names, last.total, last.more), (vec!["worker-09990"], Some(1_000), false));
-        assert_eq!(wanted("where=spot").page(&seen).total, Some(0));
-        assert_eq!(wanted("owner=control-2").page(&seen).total, Some(0));
+        assert_eq!(filter("where=spot").page(&snapshot).total, Some(0));
+        assert_eq!(filter("owner=control-2").page(&snapshot).total, Some(0));
     }
 }

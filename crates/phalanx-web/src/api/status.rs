@@ -4,8 +4,8 @@ use axum::response::Response;
 use phalanx_operator::examine;
 use phalanx_operator::forms::{Trouble, finding, gather, status as shown};
 
-use crate::answer::form;
-use crate::asked::Asked;
+use crate::request::ApiRequest;
+use crate::response::json_response;
 use crate::route::Route;
 
 pub(super) const ROUTES: &[Route] = &[
@@ -14,24 +14,24 @@ pub(super) const ROUTES: &[Route] = &[
         "Get the serving node's status and its view of the cluster",
         &[],
         r#"{"cluster": "media", "node": "control-1", "ready": true}"#,
-        |asked| Box::pin(status(asked)),
+        |request| Box::pin(status(request)),
     ),
     Route::get(
         "findings",
         "Diagnose the cluster, and list each problem with its remedy",
         &[],
         r#"[{"finding": "no-majority", "about": null, "past": false, "text": "…", "remedy": "…"}]"#,
-        |asked| Box::pin(findings(asked)),
+        |request| Box::pin(findings(request)),
     ),
 ];
 
-async fn status(asked: Asked) -> Result<Response, Trouble> {
-    let mut client = asked.client().await?;
+async fn status(request: ApiRequest) -> Result<Response, Trouble> {
+    let mut client = request.client().await?;
     let status = client.status().await?;
-    Ok(form(&shown(&status, &client.notices().await?)))
+    Ok(json_response(&shown(&status, &client.notices().await?)))
 }
 
-async fn findings(asked: Asked) -> Result<Response, Trouble> {
-    let facts = gather(asked.client().await?).await?;
-    Ok(form(&examine(&facts).iter().map(finding).collect()))
+async fn findings(request: ApiRequest) -> Result<Response, Trouble> {
+    let facts = gather(request.client().await?).await?;
+    Ok(json_response(&examine(&facts).iter().map(finding).collect()))
 }

@@ -13,10 +13,10 @@ use phalanx_operator::forms::{
 use serde_json::{Value, json};
 
 use super::watch::{LIMIT, limit};
-use crate::answer::{Rows, form, page};
-use crate::asked::Asked;
 use crate::query::Query;
-use crate::route::{Parameter, Route, needed, optional};
+use crate::request::ApiRequest;
+use crate::response::{Rows, json_response, page};
+use crate::route::{Parameter, Route, optional, required};
 
 /// The maximum number of workers that are all queried. Beyond it, a list of running tasks skips the workers
 /// that last reported none.
@@ -41,29 +41,29 @@ pub(super) const ROUTES: &[Route] = &[
         "List the tasks of the cluster, sorted by worker",
         &FILTER,
         r#"{"tasks": [{"task": "worker-1/control-1@1a2b#7", "node": "worker-1", "class": "process/1", "state": "running"}], "silent": []}"#,
-        |asked| Box::pin(list(asked)),
+        |request| Box::pin(list(request)),
     ),
     Route::get(
         "task",
         "Get a task's state, command line, exit status and last output",
-        &[needed("task", "The task's full name, a prefix of it, or the number after its #")],
+        &[required("task", "The task's full name, a prefix of it, or the number after its #")],
         r#"{"task": "worker-1/control-1@1a2b#7", "node": "worker-1", "class": "process/1", "state": "running", "log": []}"#,
-        |asked| Box::pin(describe(asked)),
+        |request| Box::pin(describe(request)),
     ),
 ];
 
-async fn list(asked: Asked) -> Result<Response, Trouble> {
-    let rows = rows(&asked, AGE_MAX).await?;
-    Ok(page(&asked.query, &body(&rows), &rows))
+async fn list(request: ApiRequest) -> Result<Response, Trouble> {
+    let rows = rows(&request, AGE_MAX).await?;
+    Ok(page(&request.query, &body(&rows), &rows))
 }
 
 pub(super) fn body(rows: &Rows) -> Value {
     let tasks: Vec<&Value> = rows.rows.iter().map(|(_, row)| row).collect();
-    json!({"tasks": tasks, "silent": rows.silent})
+    json!({"tasks": tasks, "silent": rows.unreachable})
 }
 
 /// The filter and cursor of a task list request.
-struct Wanted {
+struct TaskFilter {
     selector: Option<Selector>,
     node: Option<NodeId>,
     class: Option<String>,
@@ -72,10 +72,10 @@ struct Wanted {
     after: Option<(NodeId, TaskId)>,
 }
 
-impl Wanted {
-    fn read(query: &Query) -> Result<Self, Trouble> {
+impl TaskFilter {
+    fn parse(query: &Query) -> Result<Self, Trouble> {
         let after: Option<TaskName> = query.one("after")?;
-        let whole = |name: TaskName| {
+        let resolve = |name: TaskName| {
             name.whole().ok_or_else(|| Trouble::usage("after: give the full name of a task"))
         };
         Ok(Self {
@@ -84,19 +84,20 @@ impl Wanted {
             class: query.one("class")?,
             status: query.one("status")?,
             which: if query.one("all")?.unwrap_or(false) { Which::All } else { Which::Running },
-            after: after.map(whole).transpose()?,
+            after: after.map(resolve).transpose()?,
         })
     }
 
-    fn may_have(&self, node: &Node) -> bool {
+    fn matches_worker(&self, node: &Node) -> bool {
         node.status.runs_requests()
             && self.node.as_ref().is_none_or(|only| *only == node.node)
             && self.selector.as_ref().is_none_or(|selector| selector.matches(&node.labels))
     }
 
-    fn has(&self, worker: &NodeId, row: &Row) -> bool {
-        let of_class = |wanted: &String| *wanted == row.class.name || *wanted == class(&row.class);
-        self.class.as_ref().is_none_or(of_class)
+    fn matches_task(&self, worker: &NodeId, row: &Row) -> bool {
+        let is_of_class =
+            |class_name: &String| *class_name == row.class.name || *class_name == class(&row.class);
+        self.class.as_ref().is_none_or(is_of_class)
             && self.status.as_ref().is_none_or(|status| status == row.state)
             && self.after.as_ref().is_none_or(|(node, task)| (worker, &row.task) > (node, task))
     }
@@ -109,58 +110,61 @@ impl Wanted {
 
 /// Returns the page of the task list that the request's query selects. Stops querying workers once the page
 /// is full.
-pub(super) async fn rows(asked: &Asked, age_max: Duration) -> Result<Rows, Trouble> {
-    let (wanted, limit) = (Wanted::read(&asked.query)?, limit(&asked.query)?);
-    let seen = asked.shared.lookout.look(&asked.shared.way, age_max).await?;
-    let (_, calls) = asked.both().await?;
-    let mut workers: Vec<&Node> = seen.nodes.nodes.iter().filter(|node| wanted.may_have(node)).collect();
-    if workers.len() > WORKERS_ALL_MAX && wanted.which == Which::Running {
+pub(super) async fn rows(request: &ApiRequest, age_max: Duration) -> Result<Rows, Trouble> {
+    let (filter, limit) = (TaskFilter::parse(&request.query)?, limit(&request.query)?);
+    let snapshot = request.shared.node_cache.get(&request.shared.connector, age_max).await?;
+    let (_, calls) = request.client_and_calls().await?;
+    let mut workers: Vec<&Node> =
+        snapshot.nodes.nodes.iter().filter(|node| filter.matches_worker(node)).collect();
+    if workers.len() > WORKERS_ALL_MAX && filter.which == Which::Running {
         workers.retain(|node| node.tasks > 0);
     }
     let counted = workers.iter().map(|node| node.tasks as usize).sum();
-    workers.retain(|node| wanted.after.as_ref().is_none_or(|(first, _)| node.node >= *first));
-    let which = wanted.which;
+    workers.retain(|node| filter.after.as_ref().is_none_or(|(first, _)| node.node >= *first));
+    let which = filter.which;
     let names: Vec<NodeId> = workers.into_iter().map(|node| node.node.clone()).collect();
-    let asking = stream::iter(names).map(move |node| {
+    let queries = stream::iter(names).map(move |node| {
         let worker = patient(&calls, &node);
         async move { (node, rows_of(&worker, which).await) }
     });
-    let mut answers = asking.buffered(ASKED_AT_ONCE_MAX);
-    let mut page =
-        Rows { silent: seen.nodes.silent.iter().map(ToString::to_string).collect(), ..Rows::default() };
+    let mut responses = queries.buffered(ASKED_AT_ONCE_MAX);
+    let mut page = Rows {
+        unreachable: snapshot.nodes.silent.iter().map(ToString::to_string).collect(),
+        ..Rows::default()
+    };
     while page.rows.len() <= limit
-        && let Some((worker, answer)) = answers.next().await
+        && let Some((worker, response)) = responses.next().await
     {
-        match answer {
+        match response {
             Ok(mut tasks) => {
-                tasks.retain(|task| wanted.has(&worker, task));
+                tasks.retain(|task| filter.matches_task(&worker, task));
                 tasks.sort_by(|one, other| one.task.cmp(&other.task));
                 page.rows
                     .extend(tasks.iter().map(|task| (shown(&worker, &task.task), task_row(&worker, task))));
             }
-            Err(error) if wanted.node.is_some() => return Err(error.into()),
-            Err(_) => page.silent.push(worker.to_string()),
+            Err(error) if filter.node.is_some() => return Err(error.into()),
+            Err(_) => page.unreachable.push(worker.to_string()),
         }
     }
     page.more = page.rows.len() > limit;
     // If the page has the whole list, count its rows, because workers report their counts a few seconds late.
-    page.total = match (page.more, &wanted.after) {
+    page.total = match (page.more, &filter.after) {
         (false, None) => Some(page.rows.len()),
-        _ if wanted.is_counted() => Some(counted),
+        _ if filter.is_counted() => Some(counted),
         _ => None,
     };
     page.rows.truncate(limit);
     Ok(page)
 }
 
-async fn describe(asked: Asked) -> Result<Response, Trouble> {
-    let name = asked.query.must::<TaskName>("task")?;
-    let (mut client, calls) = asked.both().await?;
+async fn describe(request: ApiRequest) -> Result<Response, Trouble> {
+    let name = request.query.required::<TaskName>("task")?;
+    let (mut client, calls) = request.client_and_calls().await?;
     let (node, task) = find(&mut client, &calls, &name).await?;
     let worker = calls.worker(&node);
     let details = worker.task_details(&task).await?;
     let details = details
         .ok_or_else(|| Trouble::new(Code::NotFound, format!("{node} has no record of the task {name}")))?;
-    let (program, ending) = more(&worker, &details).await;
-    Ok(form(&described(&node, &details, &program, ending.as_ref())))
+    let (program, exit_status) = more(&worker, &details).await;
+    Ok(json_response(&described(&node, &details, &program, exit_status.as_ref())))
 }

@@ -14,26 +14,26 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::{jobs, nodes, tasks};
-use crate::answer::{ROWS_MAX, ROWS_USUAL, Rows};
-use crate::asked::Asked;
 use crate::query::Query;
-use crate::route::{Parameter, Route, needed, optional};
+use crate::request::ApiRequest;
+use crate::response::{ROWS_DEFAULT, ROWS_MAX, Rows};
+use crate::route::{Parameter, Route, optional, required};
 use crate::stream::Message;
 
 /// The interval for refreshing a list, which matches how often workers report.
-const PAUSE: Duration = Duration::from_secs(5);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The maximum age of the cached node list, which all viewers share.
 const AGE_MAX: Duration = Duration::from_millis(2_500);
 
 /// The delay between a change through this server and the refresh. Most changes take effect within it.
-const CHANGE_PAUSE: Duration = Duration::from_millis(200);
+const CHANGE_DELAY: Duration = Duration::from_millis(200);
 
 pub(super) const LIMIT: Parameter =
     optional("limit", "The number of rows per page. Defaults to 100, and is at most 1000");
 
 pub(super) fn limit(query: &Query) -> Result<usize, Trouble> {
-    Ok(query.one::<usize>("limit")?.unwrap_or(ROWS_USUAL).clamp(1, ROWS_MAX))
+    Ok(query.one::<usize>("limit")?.unwrap_or(ROWS_DEFAULT).clamp(1, ROWS_MAX))
 }
 
 pub(super) const ROUTES: &[Route] = &[Route::get(
@@ -41,7 +41,7 @@ pub(super) const ROUTES: &[Route] = &[Route::get(
     "Stream a page of a list and its changes: `rows` events have new and changed rows, `gone` events \
      the keys of removed rows, and `total` events the row count",
     &[
-        needed(
+        required(
             "list",
             "The list to watch: nodes, tasks or jobs. The other parameters are those of that list's route",
         ),
@@ -55,7 +55,7 @@ pub(super) const ROUTES: &[Route] = &[Route::get(
         LIMIT,
     ],
     "data: [{\"node\": \"worker-1\", \"state\": \"ready\"}]",
-    |asked| Box::pin(look(asked)),
+    |request| Box::pin(watch_list(request)),
 )];
 
 /// A list that can be watched.
@@ -68,44 +68,44 @@ enum List {
 
 /// The error for an unknown list name.
 #[derive(Debug)]
-struct NoList;
+struct UnknownList;
 
-impl fmt::Display for NoList {
+impl fmt::Display for UnknownList {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("use nodes, tasks or jobs")
     }
 }
 
 impl FromStr for List {
-    type Err = NoList;
-    fn from_str(text: &str) -> Result<Self, NoList> {
+    type Err = UnknownList;
+    fn from_str(text: &str) -> Result<Self, UnknownList> {
         match text {
             "nodes" => Ok(Self::Nodes),
             "tasks" => Ok(Self::Tasks),
             "jobs" => Ok(Self::Jobs),
-            _ => Err(NoList),
+            _ => Err(UnknownList),
         }
     }
 }
 
 impl List {
-    async fn rows(self, asked: &Asked) -> Result<Rows, Trouble> {
+    async fn rows(self, request: &ApiRequest) -> Result<Rows, Trouble> {
         match self {
-            Self::Nodes => nodes::rows(asked, AGE_MAX).await,
-            Self::Tasks => tasks::rows(asked, AGE_MAX).await,
-            Self::Jobs => jobs::rows(asked).await,
+            Self::Nodes => nodes::rows(request, AGE_MAX).await,
+            Self::Tasks => tasks::rows(request, AGE_MAX).await,
+            Self::Jobs => jobs::rows(request).await,
         }
     }
 }
 
 /// The rows and total that were last sent to a viewer.
 #[derive(Default)]
-struct Told {
+struct SentState {
     rows: BTreeMap<String, Value>,
     total: Option<usize>,
 }
 
-impl Told {
+impl SentState {
     /// Records `page` as sent, and returns the messages for its differences from the previous one.
     fn update(&mut self, page: Rows) -> VecDeque<Message> {
         let mut messages = VecDeque::new();
@@ -115,44 +115,44 @@ impl Told {
         let changed: Vec<(String, Value)> = page.rows.into_iter().filter(is_new).collect();
         if !gone.is_empty() {
             self.rows.retain(|key, _| !gone.contains(key));
-            messages.push_back(Message::of("gone", gone.into()));
+            messages.push_back(Message::with_event("gone", gone.into()));
         }
         if !changed.is_empty() {
             let rows: Vec<Value> = changed.iter().map(|(_, row)| row.clone()).collect();
-            messages.push_back(Message::of("rows", rows.into()));
+            messages.push_back(Message::with_event("rows", rows.into()));
             self.rows.extend(changed);
         }
         if let Some(total) = page.total.filter(|total| self.total != Some(*total)) {
             self.total = Some(total);
-            messages.push_back(Message::of("total", total.into()));
+            messages.push_back(Message::with_event("total", total.into()));
         }
         messages
     }
 }
 
-async fn look(asked: Asked) -> Result<Response, Trouble> {
-    let list: List = asked.query.must("list")?;
-    let changes = asked.shared.lookout.changes();
-    let (mut told, page) = (Told::default(), list.rows(&asked).await?);
-    let mut first = told.update(page);
-    if told.rows.is_empty() {
+async fn watch_list(request: ApiRequest) -> Result<Response, Trouble> {
+    let list: List = request.query.required("list")?;
+    let changes = request.shared.node_cache.changes();
+    let (mut sent, page) = (SentState::default(), list.rows(&request).await?);
+    let mut first = sent.update(page);
+    if sent.rows.is_empty() {
         // Send an empty list too, so that the viewer knows that it has loaded.
-        first.push_front(Message::of("rows", Value::Array(Vec::new())));
+        first.push_front(Message::with_event("rows", Value::Array(Vec::new())));
     }
-    let begun = (asked.clone(), told, changes);
-    let later = unfold(begun, move |(asked, mut told, mut changes)| async move {
+    let state = (request.clone(), sent, changes);
+    let later = unfold(state, move |(request, mut sent, mut changes)| async move {
         wait(&mut changes).await;
         // On an error, end the stream. The viewer reconnects, and gets the error as the response.
-        let page = list.rows(&asked).await.ok()?;
-        Some((iter(told.update(page)), (asked, told, changes)))
+        let page = list.rows(&request).await.ok()?;
+        Some((iter(sent.update(page)), (request, sent, changes)))
     });
-    asked.stream(iter(first).chain(later.flatten()).boxed())
+    request.stream(iter(first).chain(later.flatten()).boxed())
 }
 
 /// Waits for the refresh interval, or until shortly after a change through this server.
 async fn wait(changes: &mut watch::Receiver<u64>) {
-    if let Ok(Ok(())) = timeout(PAUSE, changes.changed()).await {
-        sleep(CHANGE_PAUSE).await;
+    if let Ok(Ok(())) = timeout(REFRESH_INTERVAL, changes.changed()).await {
+        sleep(CHANGE_DELAY).await;
     }
 }
 
@@ -166,10 +166,10 @@ mod tests {
     }
 
     #[test]
-    fn only_what_changes_is_told() {
-        let mut told = Told::default();
+    fn only_changes_are_sent() {
+        let mut sent = SentState::default();
         let mut update = |rows: &[(&str, u8)], total| -> Vec<(&str, String)> {
-            let messages = told.update(page(rows, total)).into_iter();
+            let messages = sent.update(page(rows, total)).into_iter();
             messages.filter_map(|message| Some((message.event?, message.data.to_string()))).collect()
         };
         assert_eq!(update(&[("a", 1), ("b", 1)], 2), [("rows", "[1,1]".into()), ("total", "2".into())]);

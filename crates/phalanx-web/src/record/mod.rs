@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use axum::body::to_bytes;
 use axum::http::Request;
-use phalanx::{Right, Rights, SystemWallClock, WallClock};
+use phalanx::{OperatorRole, Permissions, SystemWallClock, WallClock};
 use phalanx_operator::Visitor;
 use serde_json::{Map, Value, json};
 use tokio::time::{Instant, timeout_at};
 
-use crate::login::{Login, Pass};
+use crate::auth::{AuthSession, Authenticator};
 use crate::routes;
 use crate::shared::Shared;
 
@@ -20,7 +20,7 @@ use crate::shared::Shared;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The maximum size of one saved response, in bytes.
-const ANSWER_BYTES_MAX: usize = 8 << 20;
+const RESPONSE_BYTES_MAX: usize = 8 << 20;
 
 /// The number of rows that are saved from each list. Details are saved for the first `TASKS_MAX` tasks.
 const ROWS: &str = "1000";
@@ -32,14 +32,14 @@ pub struct Recorder(Arc<Shared>);
 /// The API's responses for a cluster at one point in time.
 pub struct Record {
     unix_ms: u64,
-    answers: Map<String, Value>,
+    responses: Map<String, Value>,
 }
 
 /// The responses that have been saved so far, by the URL at which the dashboard requests them.
-struct Answers<'a> {
+struct Responses<'a> {
     shared: &'a Arc<Shared>,
-    until: Instant,
-    known: Map<String, Value>,
+    deadline: Instant,
+    saved: Map<String, Value>,
 }
 
 impl Recorder {
@@ -49,30 +49,31 @@ impl Recorder {
 
     /// Takes a sample for the charts, as an open dashboard does. Call this every ten seconds.
     pub async fn look(&self) {
-        let until = Instant::now() + TIMEOUT;
-        Answers { shared: &self.0, until, known: Map::new() }.ask("overview", &[]).await;
+        let deadline = Instant::now() + TIMEOUT;
+        Responses { shared: &self.0, deadline, saved: Map::new() }.fetch("overview", &[]).await;
     }
 
     /// Records the API's current responses. Requests that fail are omitted.
     pub async fn take(&self) -> Record {
         let unix_ms = SystemWallClock.unix_ms();
-        let mut answers = Answers { shared: &self.0, until: Instant::now() + TIMEOUT, known: Map::new() };
+        let mut responses =
+            Responses { shared: &self.0, deadline: Instant::now() + TIMEOUT, saved: Map::new() };
         for path in ["overview", "findings", "metrics", "status", "data", "topics", "explain"] {
-            answers.take(path, &[]).await;
+            responses.save(path, &[]).await;
         }
-        if let Some((_, events)) = answers.ask("events", &[("since", "1h"), ("follow", "false")]).await {
-            answers.known.insert("events".to_owned(), events.into());
+        if let Some((_, events)) = responses.fetch("events", &[("since", "1h"), ("follow", "false")]).await {
+            responses.saved.insert("events".to_owned(), events.into());
         }
-        for node in answers.list("nodes", Some("nodes"), "node").await {
-            answers.take("node", &[("name", &node)]).await;
+        for node in responses.list("nodes", Some("nodes"), "node").await {
+            responses.save("node", &[("name", &node)]).await;
         }
-        for job in answers.list("jobs", None, "name").await {
-            answers.take("job", &[("name", &job)]).await;
+        for job in responses.list("jobs", None, "name").await {
+            responses.save("job", &[("name", &job)]).await;
         }
-        for task in answers.list("tasks", Some("tasks"), "task").await.iter().take(TASKS_MAX) {
-            answers.take("task", &[("task", task)]).await;
+        for task in responses.list("tasks", Some("tasks"), "task").await.iter().take(TASKS_MAX) {
+            responses.save("task", &[("task", task)]).await;
         }
-        Record { unix_ms, answers: answers.known }
+        Record { unix_ms, responses: responses.saved }
     }
 }
 
@@ -81,32 +82,33 @@ impl Record {
     /// scripts do not run.
     #[must_use]
     pub fn page(&self, report: &str) -> String {
-        page::page(&json!({"time": self.unix_ms, "report": report, "answers": self.answers}))
+        page::page(&json!({"time": self.unix_ms, "report": report, "answers": self.responses}))
     }
 }
 
-impl Answers<'_> {
+impl Responses<'_> {
     /// Calls a read-only route, and returns its relative URL and the response body.
-    async fn ask(&self, path: &str, values: &[(&str, &str)]) -> Option<(String, String)> {
+    async fn fetch(&self, path: &str, values: &[(&str, &str)]) -> Option<(String, String)> {
         let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(values).finish();
-        let login: Arc<Login> = Arc::new(|_: &_| Some(Visitor::new("record", Rights::new(Right::Read))));
+        let authenticator: Arc<Authenticator> =
+            Arc::new(|_: &_| Some(Visitor::new("record", Permissions::new(OperatorRole::Read))));
         let (parts, ()) = Request::new(()).into_parts();
-        let pass = Pass::check(&login, &parts)?;
-        let asking = async {
-            let answer = routes::look(self.shared.clone(), path, &query, pass).await.ok()?;
-            to_bytes(answer.into_body(), ANSWER_BYTES_MAX).await.ok()
+        let session = AuthSession::authenticate(&authenticator, &parts)?;
+        let fetching = async {
+            let response = routes::call_read_only(self.shared.clone(), path, &query, session).await.ok()?;
+            to_bytes(response.into_body(), RESPONSE_BYTES_MAX).await.ok()
         };
-        let body = timeout_at(self.until, asking).await.ok()??;
-        let address = if query.is_empty() { path.to_owned() } else { format!("{path}?{query}") };
-        Some((address, String::from_utf8(body.to_vec()).ok()?))
+        let body = timeout_at(self.deadline, fetching).await.ok()??;
+        let url = if query.is_empty() { path.to_owned() } else { format!("{path}?{query}") };
+        Some((url, String::from_utf8(body.to_vec()).ok()?))
     }
 
     /// Calls a route, and saves its JSON response.
-    async fn take(&mut self, path: &str, values: &[(&str, &str)]) {
-        if let Some((address, text)) = self.ask(path, values).await
-            && let Ok(answer) = serde_json::from_str(&text)
+    async fn save(&mut self, path: &str, values: &[(&str, &str)]) {
+        if let Some((url, text)) = self.fetch(path, values).await
+            && let Ok(response) = serde_json::from_str(&text)
         {
-            self.known.insert(address, answer);
+            self.saved.insert(url, response);
         }
     }
 
@@ -115,15 +117,15 @@ impl Answers<'_> {
     async fn list(&mut self, path: &str, inner: Option<&str>, key: &str) -> Vec<String> {
         let all = [("limit", ROWS), ("all", "true")];
         let values = if path == "tasks" { &all[..] } else { &all[..1] };
-        let answer = self.ask(path, values).await.and_then(|(_, text)| serde_json::from_str(&text).ok());
-        let mut answer: Value = answer.unwrap_or_default();
+        let response = self.fetch(path, values).await.and_then(|(_, text)| serde_json::from_str(&text).ok());
+        let mut response: Value = response.unwrap_or_default();
         let rows = match inner {
-            Some(inner) => answer[inner].take(),
-            None => answer.take(),
+            Some(inner) => response[inner].take(),
+            None => response.take(),
         };
         let names = rows.as_array().into_iter().flatten().filter_map(|row| row[key].as_str());
         let names = names.map(str::to_owned).collect();
-        self.known.insert(path.to_owned(), rows);
+        self.saved.insert(path.to_owned(), rows);
         names
     }
 }

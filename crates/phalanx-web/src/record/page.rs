@@ -19,24 +19,24 @@ pub(super) fn page(record: &Value) -> String {
     let text = |name: &str| files().find(|(own, _)| *own == name).map_or_else(String::new, |(_, text)| text);
     let icon = format!("\"{}\"", data_url("image/svg+xml", &text("icon.svg")));
     // Include the license of the vendored code.
-    let goes_along = |name: &str| name.ends_with(".js") || name.ends_with("LICENSE");
-    let modules = files().filter(|(name, _)| goes_along(name)).map(|(name, text)| {
-        let module = with_names(name, &text).replace(ICON, &icon);
+    let is_bundled = |name: &str| name.ends_with(".js") || name.ends_with("LICENSE");
+    let modules = files().filter(|(name, _)| is_bundled(name)).map(|(name, text)| {
+        let module = rewrite_imports(name, &text).replace(ICON, &icon);
         (format!("{PREFIX}{name}"), data_url("text/javascript", &module).into())
     });
     let modules: Map<String, Value> = modules.collect();
     let script = format!(
         "<script type=\"importmap\">{}</script>\n    <script type=\"application/json\" id=\"record\">{}</script>\n    \
          <script type=\"module\">import \"{PREFIX}app.js\";</script>",
-        in_script(&serde_json::json!({"imports": modules})),
-        in_script(record),
+        script_safe_json(&serde_json::json!({"imports": modules})),
+        script_safe_json(record),
     );
     let style = format!("<style>\n{}</style>", text("style.css"));
     text("index.html").replace(ICON, &icon).replacen(STYLE, &style, 1).replacen(SCRIPT, &script, 1)
 }
 
 /// Serializes JSON with `<` escaped, so that it cannot close its `<script>` element.
-fn in_script(value: &Value) -> String {
+fn script_safe_json(value: &Value) -> String {
     value.to_string().replace('<', "\\u003c")
 }
 
@@ -55,21 +55,21 @@ fn data_url(kind: &str, text: &str) -> String {
 }
 
 /// Rewrites the relative imports of the module `name` to import map names.
-fn with_names(name: &str, text: &str) -> String {
+fn rewrite_imports(name: &str, text: &str) -> String {
     const IMPORT: &str = "from \".";
-    let mut parts = text.split(IMPORT);
-    let mut named = parts.next().unwrap_or_default().to_owned();
-    for part in parts {
+    let mut pieces = text.split(IMPORT);
+    let mut rewritten = pieces.next().unwrap_or_default().to_owned();
+    for piece in pieces {
         // `./` resolves in the module's directory, and `../` in its parent.
-        let folder = name.rsplit_once('/').map_or("", |(folder, _)| folder);
-        let (folder, rest) = match part.strip_prefix("./") {
-            Some(rest) => (folder.rsplit_once('/').map_or("", |(above, _)| above), rest),
-            None => (folder, part.trim_start_matches('/')),
+        let directory = name.rsplit_once('/').map_or("", |(directory, _)| directory);
+        let (directory, rest) = match piece.strip_prefix("./") {
+            Some(rest) => (directory.rsplit_once('/').map_or("", |(parent, _)| parent), rest),
+            None => (directory, piece.trim_start_matches('/')),
         };
-        let slash = if folder.is_empty() { "" } else { "/" };
-        named.extend(["from \"", PREFIX, folder, slash, rest]);
+        let slash = if directory.is_empty() { "" } else { "/" };
+        rewritten.extend(["from \"", PREFIX, directory, slash, rest]);
     }
-    named
+    rewritten
 }
 
 #[cfg(test)]
@@ -80,19 +80,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn modules_name_what_they_import() {
+    fn relative_imports_are_rewritten() {
         let import = |path: &str| format!("import {{ a }} from \"{path}\";");
         for (module, path, name) in [
             ("app.js", "./parts/api.js", "phalanx/parts/api.js"),
             ("parts/api.js", "./token.js", "phalanx/parts/token.js"),
             ("pages/node.js", "../vendor/preact.js", "phalanx/vendor/preact.js"),
         ] {
-            assert_eq!(with_names(module, &import(path)), import(name));
+            assert_eq!(rewrite_imports(module, &import(path)), import(name));
         }
     }
 
     #[test]
-    fn the_page_loads_nothing_and_no_answer_ends_its_script() {
+    fn page_is_self_contained_and_escapes_responses() {
         let page = page(&json!({"time": 1, "answers": {"a": "</script><script>alert(1)</script>"}}));
         assert!(
             !page.contains("alert(1)</script>") && page.contains("\\u003c/script>\\u003cscript>alert(1)")

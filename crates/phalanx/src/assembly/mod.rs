@@ -3,9 +3,9 @@
 //! `node_setup` builds the node, `peer_discovery` finds the other control nodes, and `background` starts the
 //! remaining tasks.
 
-mod finding;
-mod joining;
-mod upkeep;
+mod background;
+mod node_setup;
+mod peer_discovery;
 
 use std::sync::Arc;
 
@@ -16,130 +16,145 @@ use phalanx_membership::driver::MembershipHandle;
 use tokio::sync::watch;
 
 use crate::control::{Control, Handles};
-use crate::data::{self, KnownSets};
+use crate::data::{self, SetCatalog};
 use crate::jobs;
+use crate::link::advertised::AdvertisedAddresses;
 use crate::link::gossip::Gossip;
-use crate::link::whereabouts::Whereabouts;
 use crate::peering::node::Running;
 use crate::runtime::environment::Environment;
 use crate::setup::Base;
+use crate::shared::certificates::{self, CertificateRegistry};
 use crate::shared::cluster::Ownership;
-use crate::shared::formation::Forming;
+use crate::shared::formation::FormationTracker;
 use crate::shared::hosted::HostedChanges;
-use crate::shared::labelling::{self, Written};
+use crate::shared::labels::{self, LabelChanges};
 use crate::shared::locations::{self, Locations};
 use crate::shared::metadata::{self, MetadataHandle};
-use crate::shared::missing::{self, Known};
-use crate::shared::passports::{self, KnownPassports};
+use crate::shared::missing::{self, MissingTable};
 use crate::shared::tables::Tables;
 use crate::topics;
-use finding::Finding;
-use joining::{Joining, Outlets};
-use upkeep::Upkeep;
+use background::BackgroundTasks;
+use node_setup::{NodeInputs, NodeOutputs};
+use peer_discovery::PeerDiscovery;
 
 /// The components that a control node needs in addition to the [`Base`] that every node has.
-pub(crate) struct Parts {
+pub(crate) struct ControlComponents {
     pub(crate) handlers: EventHandlers,
     pub(crate) gossip: Gossip,
     pub(crate) membership: MembershipHandle,
     pub(crate) announcement: Announcement,
     /// The addresses at which other nodes reach this one.
-    pub(crate) whereabouts: Whereabouts,
+    pub(crate) advertised: AdvertisedAddresses,
     pub(crate) expected_controls: usize,
-    pub(crate) forming: Forming,
+    pub(crate) forming: FormationTracker,
     /// Whether workers need their own certificate, because the shared worker credential is rejected.
     pub(crate) refuses_shared_key: bool,
 }
 
 /// In-memory mirrors of replicated metadata tables, for code that must read them synchronously.
-struct Copies {
+struct TableMirrors {
     locations: Arc<Locations>,
-    labels: Arc<Written>,
-    missing: Arc<Known>,
-    sets: Arc<KnownSets>,
-    passports: Arc<KnownPassports>,
+    labels: Arc<LabelChanges>,
+    missing: Arc<MissingTable>,
+    sets: Arc<SetCatalog>,
+    certificates: Arc<CertificateRegistry>,
 }
 
-impl Copies {
+impl TableMirrors {
     fn new(environment: &Environment, refuses_shared_key: bool) -> Self {
         Self {
             locations: locations::directory(),
             labels: Arc::default(),
             missing: Arc::default(),
-            sets: KnownSets::new(),
-            passports: KnownPassports::new(environment.wall_clock.clone(), refuses_shared_key),
+            sets: SetCatalog::new(),
+            certificates: CertificateRegistry::new(environment.wall_clock.clone(), refuses_shared_key),
         }
     }
 
     /// Collects the inputs from which the node is built.
-    fn joining(
+    fn node_inputs(
         &self,
         handlers: EventHandlers,
         gossip: Gossip,
         metadata: MetadataHandle,
-        nobody: &Ownership,
+        initial_ownership: &Ownership,
         view: watch::Receiver<Arc<ClusterView>>,
-    ) -> Joining {
-        Joining {
+    ) -> NodeInputs {
+        NodeInputs {
             handlers,
             gossip,
             metadata,
             locations: self.locations.clone(),
             sets: self.sets.clone(),
-            passports: self.passports.clone(),
-            owners: nobody.owners(),
+            certificates: self.certificates.clone(),
+            owners: initial_ownership.owners(),
             view,
         }
     }
 
     /// Declares all metadata tables of a control node, and attaches the mirrors to theirs.
     fn tables(&self) -> Tables {
-        let of_jobs = jobs::TABLES.into_iter().fold(Tables::default(), Tables::with);
-        of_jobs
+        let job_tables = jobs::TABLES.into_iter().fold(Tables::default(), Tables::with);
+        job_tables
             .with(topics::RULES)
             .with_mirror(locations::TABLE, self.locations.clone())
-            .with_mirror(labelling::TABLE, self.labels.clone())
+            .with_mirror(labels::TABLE, self.labels.clone())
             .with_mirror(missing::TABLE, self.missing.clone())
-            .with_mirror(data::POLICIES, self.sets.mirror_of_policies())
-            .with_mirror(data::PLACES, self.sets.mirror_of_places())
-            .with_mirror(passports::TABLE, self.passports.clone())
+            .with_mirror(data::POLICIES, self.sets.policies_mirror())
+            .with_mirror(data::REPLICA_SETS, self.sets.replica_sets_mirror())
+            .with_mirror(certificates::TABLE, self.certificates.clone())
     }
 }
 
-impl Parts {
+impl ControlComponents {
     /// Connects the components, starts their tasks, and returns the running control node.
     pub(crate) fn assemble(self, mut base: Base) -> Control {
         let Self {
-            handlers, gossip, membership, announcement, whereabouts, expected_controls, forming, ..
+            handlers, gossip, membership, announcement, advertised, expected_controls, forming, ..
         } = self;
-        let nobody = Ownership::nobody(&membership.view().borrow());
+        let initial_ownership = Ownership::empty(&membership.view().borrow());
         let cluster = Arc::new((base.cluster.clone(), base.cluster_id));
         let (context, strategies) = (base.discover_context(), std::mem::take(&mut base.strategies));
         let (environment, metrics) = (base.environment.clone(), base.metrics.clone());
-        let copies = Copies::new(&environment, self.refuses_shared_key);
-        let (metadata, keeper) = metadata::start(&base, membership.view(), copies.tables());
-        let joining = copies.joining(handlers, gossip.clone(), metadata.clone(), &nobody, membership.view());
-        let (node, outlets) = joining.join(base);
-        let Outlets { log, service, operators, topics, data, forgotten, lost_workers } = outlets;
-        let upkeep = Upkeep { node, environment, membership, service, metadata };
-        upkeep.record_events(log.clone());
-        upkeep.follow_secrets(log.clone());
-        let labelling = upkeep.follow_hosted(copies.labels);
-        let hosted = HostedChanges::new(upkeep.service.clone());
-        upkeep.start(Box::pin(keeper.run()));
-        upkeep.open();
-        let addresses = upkeep.keep_whereabouts(whereabouts, gossip.clone());
-        let finding = Finding { strategies, context, announcement, addresses, lost_workers };
-        let (discovery, leaving) = finding.start(&upkeep.node, &upkeep.environment, &upkeep.membership);
-        let (ownership, formation) = upkeep.own(forming, expected_controls, nobody, gossip);
+        let mirrors = TableMirrors::new(&environment, self.refuses_shared_key);
+        let (metadata, metadata_task) = metadata::start(&base, membership.view(), mirrors.tables());
+        let inputs = mirrors.node_inputs(
+            handlers,
+            gossip.clone(),
+            metadata.clone(),
+            &initial_ownership,
+            membership.view(),
+        );
+        let (node, outputs) = inputs.build(base);
+        let NodeOutputs { log, service, operators, topics, data, forgotten, lost_workers } = outputs;
+        let background = BackgroundTasks { node, environment, membership, service, metadata };
+        background.record_events(log.clone());
+        background.follow_secrets(log.clone());
+        let label_store = background.follow_hosted(mirrors.labels);
+        let hosted = HostedChanges::new(background.service.clone());
+        background.start(Box::pin(metadata_task.run()));
+        background.open();
+        let addresses = background.track_addresses(advertised, gossip.clone());
+        let peer_discovery = PeerDiscovery { strategies, context, announcement, addresses, lost_workers };
+        let (discovery, shutdown) =
+            peer_discovery.start(&background.node, &background.environment, &background.membership);
+        let (ownership, formation) =
+            background.start_ownership(forming, expected_controls, initial_ownership, gossip);
         topics.set_formation(formation.clone());
-        let around = upkeep.surroundings(ownership.clone(), log.clone(), data.clone());
-        upkeep.follow_data(&data, &around);
-        let (known, locations, closes) = (copies.missing, copies.locations, leaving.dials_no_more.clone());
-        let missing = upkeep.follow_missing(&around, hosted, known, locations.clone(), closes);
-        let jobs = upkeep.follow_jobs(around, forgotten, missing.clone(), copies.passports.clone());
-        let passports = upkeep.issue_passports(&cluster.0, copies.passports);
-        let Upkeep { node, environment, membership, service, metadata } = upkeep;
+        let supervisor_context = background.supervisor_context(ownership.clone(), log.clone(), data.clone());
+        background.follow_data(&data, &supervisor_context);
+        let (missing_table, locations, closing) =
+            (mirrors.missing, mirrors.locations, shutdown.stop_dialling.clone());
+        let missing =
+            background.follow_missing(&supervisor_context, hosted, missing_table, locations.clone(), closing);
+        let jobs = background.follow_jobs(
+            supervisor_context,
+            forgotten,
+            missing.clone(),
+            mirrors.certificates.clone(),
+        );
+        let certificates = background.issue_certificates(&cluster.0, mirrors.certificates);
+        let BackgroundTasks { node, environment, membership, service, metadata } = background;
         let handles = Handles {
             service,
             membership,
@@ -150,19 +165,19 @@ impl Parts {
             discovery,
             log,
             operators,
-            leaving: Arc::new(leaving),
+            shutdown: Arc::new(shutdown),
             jobs,
-            labelling,
+            label_store,
             locations,
             missing,
             topics,
             data,
-            passports,
+            certificates,
             metadata,
             cluster,
         };
         let control = Control { node: Arc::new(Running(node)), handles: Arc::new(handles) };
-        control.metrics().answer(&metrics);
+        control.metrics().serve(&metrics);
         control
     }
 }

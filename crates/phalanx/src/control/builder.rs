@@ -10,13 +10,13 @@ use phalanx_membership::{LocalMember, Membership};
 use phalanx_transport::Credential;
 
 use super::Control;
-use crate::assembly::Parts;
+use crate::assembly::ControlComponents;
 use crate::error::StartError;
+use crate::link::advertised::AdvertisedAddresses;
 use crate::link::gossip::Gossip;
-use crate::link::whereabouts::Whereabouts;
 use crate::setup::{Setup, node_builder};
 use crate::shared::cluster;
-use crate::shared::formation::{FORM_DEADLINE, Forming};
+use crate::shared::formation::{FORM_DEADLINE, FormationTracker};
 
 /// The default listen address of a control node: all interfaces, port 7000.
 const LISTEN: &str = "0.0.0.0:7000";
@@ -59,7 +59,7 @@ impl ControlBuilder {
     pub fn advertise(mut self, addresses: impl IntoIterator<Item = Address>) -> Self {
         match AddressList::new(addresses) {
             Ok(addresses) => self.addresses = Some(addresses),
-            Err(error) => self.setup.mistake(error),
+            Err(error) => self.setup.record_error(error),
         }
         self
     }
@@ -89,13 +89,13 @@ impl ControlBuilder {
     /// minute. After that, the node reports that it has given up, and hosts no workers until they join. A
     /// node that has served before waits at most ten seconds, and then serves with the control nodes that are
     /// present.
-    pub fn form_deadline(mut self, patience: Duration) -> Self {
-        self.form_deadline = patience;
+    pub fn form_deadline(mut self, deadline: Duration) -> Self {
+        self.form_deadline = deadline;
         self
     }
 
     /// Admits only workers that have their own certificate (see
-    /// [`Passports::invite_worker`](crate::Passports::invite_worker)), and rejects the shared worker
+    /// [`Certificates::invite_worker`](crate::Certificates::invite_worker)), and rejects the shared worker
     /// credential. Set this on every control node.
     pub fn refuse_shared_worker_key(mut self) -> Self {
         self.refuses_shared_key = true;
@@ -118,12 +118,13 @@ impl ControlBuilder {
     pub async fn start(self) -> Result<Control, StartError> {
         let Self { setup, handlers, addresses, weight, zone, expected_controls, form_deadline, .. } = self;
         let base = setup.prepare(Role::Control).await?;
-        let whereabouts = Whereabouts::new(base.endpoint.local_addr(), addresses);
-        let addresses = whereabouts.told().borrow().clone();
+        let advertised = AdvertisedAddresses::new(base.endpoint.local_addr(), addresses);
+        let addresses = advertised.subscribe().borrow().clone();
         let store = base.environment.store.as_ref();
         let stored = cluster::stored_roster(store)?;
         let now = tokio::time::Instant::now();
-        let forming = Forming::new(now, expected_controls, form_deadline, cluster::served_before(store));
+        let forming =
+            FormationTracker::new(now, expected_controls, form_deadline, cluster::served_before(store));
         let announcement = Announcement { boot: base.boot.clone(), addresses: addresses.clone() };
         let local = LocalMember { boot: base.boot.clone(), addresses, weight, zone, stored };
         let seed = base.environment.entropy.bits64();
@@ -131,18 +132,18 @@ impl ControlBuilder {
         let gossip = Gossip::new();
         let (membership, driver) = drive(core, gossip.clone());
         base.spawn.spawn(Box::pin(driver));
-        let parts = Parts {
+        let components = ControlComponents {
             handlers,
             gossip,
             membership,
             announcement,
-            whereabouts,
+            advertised,
             expected_controls,
             forming,
             refuses_shared_key: self.refuses_shared_key,
         };
-        let control = parts.assemble(base);
-        control.end_when_broken();
+        let control = components.assemble(base);
+        control.shut_down_on_panic();
         Ok(control)
     }
 }

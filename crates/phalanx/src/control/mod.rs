@@ -5,8 +5,8 @@
 //! starts a control node, and `shutdown` stops it.
 
 mod builder;
-mod leaving;
 mod provisioning;
+mod shutdown;
 mod workers;
 
 use std::borrow::Borrow;
@@ -37,17 +37,17 @@ use crate::peering::node::Running;
 use crate::peering::operator::OperatorListener;
 use crate::peering::operator_counts::OperatorCounts;
 use crate::runtime::notice::Notice;
+use crate::shared::certificates::Certificates;
 use crate::shared::cluster::Ownership;
 use crate::shared::formation::Formation;
-use crate::shared::knowledge::Knowledge;
-use crate::shared::labelling::Labelling;
+use crate::shared::labels::LabelTable;
 use crate::shared::locations::Locations;
 use crate::shared::metadata::MetadataHandle;
 use crate::shared::missing::Missing;
-use crate::shared::passports::Passports;
+use crate::shared::sync_state::SyncState;
 use crate::topics::Topics;
 pub use builder::ControlBuilder;
-pub(crate) use leaving::Leaving;
+pub(crate) use shutdown::ShutdownSignals;
 
 /// A handle to a running control node. Cheap to clone. The node stops when the last clone is dropped.
 #[derive(Clone)]
@@ -71,15 +71,15 @@ pub(crate) struct Handles {
     pub(crate) discovery: watch::Receiver<Arc<DiscoveryView>>,
     pub(crate) log: EventLog,
     pub(crate) operators: OperatorListener,
-    pub(crate) leaving: Arc<Leaving>,
+    pub(crate) shutdown: Arc<ShutdownSignals>,
     pub(crate) jobs: Jobs,
-    pub(crate) labelling: Labelling,
+    pub(crate) label_store: LabelTable,
     pub(crate) locations: Arc<Locations>,
     pub(crate) missing: Missing,
     pub(crate) topics: Topics,
     pub(crate) data: DataSets,
     pub(crate) metadata: MetadataHandle,
-    pub(crate) passports: Passports,
+    pub(crate) certificates: Certificates,
 }
 
 impl Control {
@@ -121,10 +121,17 @@ impl Control {
 
     /// Returns a watch on whether this node's job and label metadata is in sync with the other control nodes.
     /// Metadata that it persisted before a restart is visible immediately. Changes that other nodes have made
-    /// since are visible once [`Knowledge::is_whole`] is true.
+    /// since are visible once [`SyncState::is_whole`] is true.
     #[must_use]
-    pub fn knowledge(&self) -> watch::Receiver<Knowledge> {
-        self.handles.labelling.knowledge()
+    pub fn sync_state(&self) -> watch::Receiver<SyncState> {
+        self.handles.label_store.sync_state()
+    }
+
+    /// The former name of [`sync_state`](Self::sync_state).
+    #[deprecated(since = "0.1.13", note = "renamed to `sync_state`")]
+    #[must_use]
+    pub fn knowledge(&self) -> watch::Receiver<SyncState> {
+        self.sync_state()
     }
 
     /// Returns a watch on the state of the node's discovery strategies and the addresses they have found.
@@ -240,8 +247,15 @@ impl Control {
 
     /// Returns a handle for issuing and revoking the cluster's certificates.
     #[must_use]
-    pub fn passports(&self) -> Passports {
-        self.handles.passports.clone()
+    pub fn certificates(&self) -> Certificates {
+        self.handles.certificates.clone()
+    }
+
+    /// The former name of [`certificates`](Self::certificates).
+    #[deprecated(since = "0.1.13", note = "renamed to `certificates`")]
+    #[must_use]
+    pub fn passports(&self) -> Certificates {
+        self.certificates()
     }
 
     /// Returns a listener for the streams that operators open to this node. Operator connections are rejected
@@ -264,7 +278,7 @@ impl Control {
     where
         F: Future<Output: Send + 'static> + Send + 'static,
     {
-        self.node.spawn.spawn_for(code)
+        self.node.spawn.spawn_with_output(code)
     }
 
     /// Waits until the node stops. Cancellation safe.
@@ -285,7 +299,7 @@ impl Control {
     /// Returns a handle to this node's metrics, for Prometheus and similar systems.
     #[must_use]
     pub fn metrics(&self) -> NodeMetrics {
-        NodeMetrics::of_control(&self.node, &self.handles)
+        NodeMetrics::for_control(&self.node, &self.handles)
     }
 
     /// Returns the counters in which the application's operator server records connections and actions for

@@ -27,9 +27,9 @@ impl Control {
             (Some(reason), Some((_, shown))) if reason == shown => {}
             (Some(reason), current) => {
                 let since_unix_ms = current.map_or_else(|| self.handles.log.unix_ms(), |(since, _)| since);
-                notices.put_up(Notice::Provisioning { since_unix_ms, reason });
+                notices.set(Notice::Provisioning { since_unix_ms, reason });
             }
-            (None, _) => drop(notices.take_down(|notice| matches!(notice, Notice::Provisioning { .. }))),
+            (None, _) => drop(notices.clear(|notice| matches!(notice, Notice::Provisioning { .. }))),
         }
     }
 }

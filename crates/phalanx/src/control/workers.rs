@@ -11,7 +11,7 @@ use phalanx_jobs::{
 };
 
 use super::Control;
-use crate::shared::labelling::LabelsChangeError;
+use crate::shared::labels::LabelsChangeError;
 use crate::shared::missing::MissingWorker;
 
 impl Control {
@@ -49,13 +49,13 @@ impl Control {
     /// returned.
     #[must_use]
     pub fn missing(&self) -> Vec<Arc<MissingWorker>> {
-        self.handles.missing.known().list()
+        self.handles.missing.table().list()
     }
 
     /// Returns the record of a worker if it is [`missing`](Self::missing).
     #[must_use]
     pub fn missing_worker(&self, worker: impl Borrow<NodeId>) -> Option<Arc<MissingWorker>> {
-        self.handles.missing.known().find(worker.borrow())
+        self.handles.missing.table().find(worker.borrow())
     }
 
     /// Lists every running task in the cluster, and the nodes that did not respond.
@@ -101,7 +101,7 @@ impl Control {
         worker: impl Borrow<NodeId>,
         labels: Labels,
     ) -> Result<(), LabelsChangeError> {
-        self.handles.labelling.set(worker.borrow(), &labels).await
+        self.handles.label_store.set(worker.borrow(), &labels).await
     }
 
     /// Removes the labels stored by [`set_labels`](Self::set_labels), if any. The worker keeps them until it
@@ -111,13 +111,13 @@ impl Control {
     /// # Errors
     /// Returns [`LabelsChangeError`] if the change cannot be recorded. Nothing has changed in that case.
     pub async fn clear_labels(&self, worker: impl Borrow<NodeId>) -> Result<(), LabelsChangeError> {
-        self.handles.labelling.clear(worker.borrow()).await
+        self.handles.label_store.clear(worker.borrow()).await
     }
 
     /// Returns this node's copy of the labels that [`set_labels`](Self::set_labels) stored for a worker. For
     /// the worker's current labels, see [`nodes`](Self::nodes).
     pub async fn labels_of(&self, worker: impl Borrow<NodeId>) -> Option<Labels> {
-        self.handles.labelling.of(worker.borrow()).await
+        self.handles.label_store.get(worker.borrow()).await
     }
 
     /// Drops the state that all control nodes keep for a permanently lost worker, so that calls to it fail
@@ -139,7 +139,7 @@ impl Control {
         let was_missing = self.handles.missing.forget(worker).await;
         self.node.news.forget(worker.clone());
         if matches!(host, Err(Reason::NotConnected | Reason::NotFound))
-            && let Err(error) = self.handles.labelling.clear(worker).await
+            && let Err(error) = self.handles.label_store.clear(worker).await
         {
             tracing::warn!(%worker, %error, "cannot remove the stored labels of a forgotten worker");
         }

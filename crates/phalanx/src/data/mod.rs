@@ -4,15 +4,15 @@
 //! the set's repair coordinator, and another takes over if it fails. Any control node can read and write
 //! objects.
 
-mod keeping;
-mod kept;
-mod known;
-mod near;
-mod questions;
+mod catalog;
+mod context;
+mod locality;
 mod recovery;
 mod removal;
-mod surroundings;
-mod work;
+mod repair;
+mod requests;
+mod stats;
+mod steps;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,12 +24,12 @@ use phalanx_data::{
 };
 
 use crate::shared::metadata::SetError;
-pub(crate) use keeping::Keeping;
-pub(crate) use kept::{Kept, KeptSets};
-pub(crate) use known::{KnownSets, PLACES, POLICIES};
-pub(crate) use near::Near;
-pub(crate) use questions::Questions;
-pub(crate) use surroundings::Surroundings;
+pub(crate) use catalog::{POLICIES, REPLICA_SETS, SetCatalog};
+pub(crate) use context::DataContext;
+pub(crate) use locality::ObjectLocation;
+pub(crate) use repair::RepairDriver;
+pub(crate) use requests::SetRequestHandler;
+pub(crate) use stats::{RepairStats, SharedRepairStats};
 
 /// The maximum number of sets in a cluster, including removed ones.
 const SETS_MAX: usize = 1_000;
@@ -113,7 +113,7 @@ impl From<SetError> for SetChangeError {
 ///
 /// A change returns once this node has persisted it, and reaches the other control nodes shortly afterwards.
 #[derive(Clone)]
-pub struct DataSets(pub(crate) Arc<Surroundings>);
+pub struct DataSets(pub(crate) Arc<DataContext>);
 
 impl DataSets {
     /// Returns a handle to the objects of a set, without checking that the set exists.
@@ -125,13 +125,13 @@ impl DataSets {
     /// Returns every set with its policy, sorted by name.
     #[must_use]
     pub fn list(&self) -> Vec<(SetName, Policy)> {
-        self.0.known.list().into_iter().filter(|(_, policy)| !policy.is_removed).collect()
+        self.0.catalog.list().into_iter().filter(|(_, policy)| !policy.is_removed).collect()
     }
 
     /// Returns this node's copy of a set's policy and replica sets, or `None` if the set does not exist.
     #[must_use]
     pub fn known(&self, set: &SetName) -> Option<Arc<KnownSet>> {
-        self.0.known.set(set).filter(|known| !known.policy.is_removed)
+        self.0.catalog.set(set).filter(|known| !known.policy.is_removed)
     }
 
     /// Creates a set. Succeeds without a change if the set exists with the same policy. If the future is
@@ -153,7 +153,7 @@ impl DataSets {
 
     async fn write(&self, set: &SetName, mut policy: Policy, may_change: bool) -> Result<(), SetChangeError> {
         policy.check()?;
-        let before = self.0.known.set(set).map(|known| known.policy.clone());
+        let before = self.0.catalog.set(set).map(|known| known.policy.clone());
         // Objects of a removed set with the same name must stay deleted.
         policy.floor = before.as_ref().map_or(Stamp::ZERO, |before| before.floor);
         policy.is_removed = false;
@@ -162,8 +162,8 @@ impl DataSets {
             Some(before) if !before.is_removed && !may_change => {
                 return Err(SetChangeError::Exists(set.clone()));
             }
-            None if self.0.known.list().len() >= SETS_MAX => return Err(SetChangeError::TooMany),
-            Some(before) if before.is_removed => self.clear_places(set).await?,
+            None if self.0.catalog.list().len() >= SETS_MAX => return Err(SetChangeError::TooMany),
+            Some(before) if before.is_removed => self.clear_replica_sets(set).await?,
             _ => {}
         }
         self.commit(set, &policy).await
@@ -181,10 +181,10 @@ impl DataSets {
     }
 
     /// Resets the replica sets when a removed set is created again, because its former workers may be gone.
-    async fn clear_places(&self, set: &SetName) -> Result<(), SetError> {
-        let Some(known) = self.0.known.set(set) else { return Ok(()) };
+    async fn clear_replica_sets(&self, set: &SetName) -> Result<(), SetError> {
+        let Some(known) = self.0.catalog.set(set) else { return Ok(()) };
         let clear = |orders: &Orders| orders.places.next(self.0.lot(), BTreeSet::new(), &BTreeSet::new());
-        self.0.write_places(set, &known.parts.iter().map(clear).collect::<Vec<_>>()).await
+        self.0.write_replica_sets(set, &known.parts.iter().map(clear).collect::<Vec<_>>()).await
     }
 
     /// Removes a set and all its objects. The name can be reused, and the old objects do not reappear.
@@ -193,7 +193,7 @@ impl DataSets {
     /// See [`create`](Self::create).
     pub async fn remove(&self, set: &SetName) -> Result<(), SetChangeError> {
         let Some(known) = self.known(set) else {
-            if self.0.known.set(set).is_some() {
+            if self.0.catalog.set(set).is_some() {
                 self.persist(set).await?;
             }
             return Err(SetChangeError::NotFound(set.clone()));
@@ -247,8 +247,8 @@ impl DataSets {
     /// Queries `workers` for their replicas, and returns a temporary repair coordinator that holds the
     /// reports.
     async fn survey(&self, workers: BTreeSet<NodeId>) -> Keeper {
-        let mut keeper = Keeper::default();
-        surroundings::record(&mut keeper, surroundings::reports(self.0.as_ref(), workers).await);
-        keeper
+        let mut coordinator = Keeper::default();
+        context::record(&mut coordinator, context::reports(self.0.as_ref(), workers).await);
+        coordinator
     }
 }

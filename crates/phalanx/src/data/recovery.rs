@@ -5,17 +5,17 @@ use std::collections::BTreeSet;
 use phalanx_base::NodeId;
 use phalanx_data::{Cluster, OrphanedSet, Part, ReplicaHealth, SetName};
 
-use super::surroundings::is_copies;
-use super::work::Placement;
+use super::context::is_replica_class;
+use super::steps::ReplicaSetChanges;
 use super::{DataSets, SETS_MAX, SetChangeError};
 
 impl DataSets {
     /// Lists the sets that workers hold but the control nodes have no record of, for example after losing their data directories.
     pub async fn orphans(&self) -> Vec<OrphanedSet> {
         let nodes = self.0.service.nodes().await.nodes;
-        let workers = nodes.into_iter().filter(|node| node.classes.iter().any(is_copies));
-        let keeper = self.survey(workers.map(|node| node.node).collect()).await;
-        keeper.orphans(&self.0.known.list().into_iter().map(|(set, _)| set).collect())
+        let workers = nodes.into_iter().filter(|node| node.classes.iter().any(is_replica_class));
+        let coordinator = self.survey(workers.map(|node| node.node).collect()).await;
+        coordinator.orphans(&self.0.catalog.list().into_iter().map(|(set, _)| set).collect())
     }
 
     /// Records an orphaned set, and returns it as the workers described it. A known set is left as it is, and gives `None`.
@@ -28,7 +28,7 @@ impl DataSets {
     /// `force` is set: [`SetChangeError::WorkersUnreachable`], [`SetChangeError::ShardsMissing`] and [`SetChangeError::RemovedSetHeld`].
     pub async fn adopt(&self, set: &SetName, force: bool) -> Result<Option<OrphanedSet>, SetChangeError> {
         let Some(orphan) = self.orphans().await.into_iter().find(|orphan| orphan.set == *set) else {
-            return match self.0.known.set(set) {
+            return match self.0.catalog.set(set) {
                 Some(known) if known.policy.is_removed => Err(SetChangeError::Removed(set.clone())),
                 Some(_) => self.persist(set).await.map(|()| None),
                 None => Err(SetChangeError::NotFound(set.clone())),
@@ -37,7 +37,7 @@ impl DataSets {
         if !force {
             check_adoptable(&orphan)?;
         }
-        if self.0.known.list().len() >= SETS_MAX {
+        if self.0.catalog.list().len() >= SETS_MAX {
             return Err(SetChangeError::TooMany);
         }
         let mut policy = orphan.policy.clone();
@@ -56,7 +56,7 @@ impl DataSets {
     pub async fn accept_loss(&self, set: &SetName) -> Result<Vec<Part>, SetChangeError> {
         let known = self.known(set).ok_or_else(|| SetChangeError::NotFound(set.clone()))?;
         let health = self.health_of(set, &known).await;
-        let mut placement = Placement::default();
+        let mut placement = ReplicaSetChanges::default();
         for shard in health.unavailable() {
             let reachable = || shard.replicas.iter().filter(|replica| replica.state.is_some());
             let workers = |is_present: bool| -> BTreeSet<NodeId> {
@@ -67,8 +67,9 @@ impl DataSets {
             {
                 placement.marks.entry((fullest.worker.clone(), true)).or_default().push(shard.part);
             }
-            let places = known.orders(shard.part).places.next(self.0.lot(), workers(true), &workers(false));
-            placement.places.insert(shard.part, places);
+            let replica_set =
+                known.orders(shard.part).places.next(self.0.lot(), workers(true), &workers(false));
+            placement.replica_sets.insert(shard.part, replica_set);
         }
         let shards = placement.publish(&self.0, set).await?;
         if !shards.is_empty() {

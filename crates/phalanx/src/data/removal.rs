@@ -20,27 +20,27 @@ const PAGES_MAX: usize = 8;
 /// future if a writer's clock was ahead.
 pub(super) async fn newest_ms(cluster: &dyn Cluster, set: &SetName, known: &KnownSet) -> u64 {
     let mut by_worker: BTreeMap<&NodeId, Vec<(Part, &Orders)>> = BTreeMap::new();
-    for (part, orders) in Part::all().zip(&known.parts) {
+    for (shard, orders) in Part::all().zip(&known.parts) {
         for worker in orders.places.readers() {
-            by_worker.entry(worker).or_default().push((part, orders));
+            by_worker.entry(worker).or_default().push((shard, orders));
         }
     }
-    let mut asking = Vec::new();
+    let mut queries = Vec::new();
     for (worker, shards) in by_worker {
-        asking.push(of_worker(cluster, set, worker, shards));
+        queries.push(newest_ms_on(cluster, set, worker, shards));
     }
-    join_all(asking).await.into_iter().max().unwrap_or_default()
+    join_all(queries).await.into_iter().max().unwrap_or_default()
 }
 
-async fn of_worker(
+async fn newest_ms_on(
     cluster: &dyn Cluster,
     set: &SetName,
     worker: &NodeId,
     shards: Vec<(Part, &Orders)>,
 ) -> u64 {
     let mut newest = 0;
-    for (part, orders) in shards {
-        let replica = Replica { cluster, worker, of: PartOf { set: set.clone(), part }, orders };
+    for (shard, orders) in shards {
+        let replica = Replica { cluster, worker, id: PartOf { set: set.clone(), part: shard }, orders };
         let Ok(ms) = replica.newest_ms().await else { break };
         newest = newest.max(ms);
     }
@@ -50,7 +50,7 @@ async fn of_worker(
 struct Replica<'a> {
     cluster: &'a dyn Cluster,
     worker: &'a NodeId,
-    of: PartOf,
+    id: PartOf,
     orders: &'a Orders,
 }
 
@@ -61,14 +61,14 @@ impl Replica<'_> {
         let Some(minute) = self.last((day, day.saturating_add(DAY)), 1).await? else { return Ok(0) };
         let (minutes, mut after) = ((minute, minute.saturating_add(1)), None);
         for _ in 0..PAGES_MAX {
-            let question = CopyQuestion::WrittenIn { of: self.of.clone(), minutes, after: after.clone() };
-            let CopyAnswer::WrittenIn(mut page) = ask(self.cluster, self.worker, question).await? else {
+            let request = CopyQuestion::WrittenIn { of: self.id.clone(), minutes, after: after.clone() };
+            let CopyAnswer::WrittenIn(mut page) = ask(self.cluster, self.worker, request).await? else {
                 break;
             };
             let is_last = page.len() < NAMES_MAX;
             after = page.pop().map(|(name, entry)| (entry.stamp, name)).or(after);
             if is_last {
-                return Ok(after.map_or(0, |(stamp, _)| stamp.ms));
+                return Ok(after.map_or(0, |(timestamp, _)| timestamp.ms));
             }
         }
         Ok(minutes.1.saturating_mul(MINUTE_MS))
@@ -77,8 +77,8 @@ impl Replica<'_> {
     /// Divides `minutes` into intervals of `step` minutes, and returns the start of the last one that has
     /// entries.
     async fn last(&self, minutes: (u64, u64), step: u64) -> Result<Option<u64>, NoAnswer> {
-        let question = CopyQuestion::Sums { of: self.of.clone(), orders: self.orders.clone(), minutes, step };
-        match ask(self.cluster, self.worker, question).await? {
+        let request = CopyQuestion::Sums { of: self.id.clone(), orders: self.orders.clone(), minutes, step };
+        match ask(self.cluster, self.worker, request).await? {
             CopyAnswer::Sums(sums, _) if sums.len() < SUMS_MAX => Ok(sums.last().map(|sum| sum.minute)),
             _ => Err(NoAnswer::Unexpected),
         }

@@ -75,7 +75,7 @@ impl EventCounts {
 pub(crate) enum Read {
     Event(NumberedEvent),
     /// The subscriber has read all events so far.
-    Nothing,
+    Empty,
     /// The log is closed, and the subscriber has read all events.
     Closed,
 }
@@ -158,7 +158,7 @@ impl EventLog {
         match ring.events.get(at) {
             Some(event) => Read::Event(event.clone()),
             None if ring.is_closed => Read::Closed,
-            None => Read::Nothing,
+            None => Read::Empty,
         }
     }
 }
@@ -169,16 +169,16 @@ mod tests {
     use bytes::Bytes;
     use phalanx_base::NodeId;
 
-    struct Noon;
+    struct FixedClock;
 
-    impl WallClock for Noon {
+    impl WallClock for FixedClock {
         fn unix_ms(&self) -> u64 {
             43_200_000
         }
     }
 
     fn log(boot_ms: u64) -> EventLog {
-        EventLog::new(Generation::next(boot_ms, None, 7), Arc::new(Noon))
+        EventLog::new(Generation::next(boot_ms, None, 7), Arc::new(FixedClock))
     }
 
     fn user(bytes: usize) -> ClusterEvent {
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_reader_goes_on_where_it_was() {
+    async fn subscriber_resumes_from_an_event_number() {
         let log = log(5);
         let mut from_now = log.subscribe();
         for bytes in 0..3 {
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_is_too_slow_is_told_how_many_it_missed() {
+    async fn slow_subscriber_learns_how_many_events_it_missed() {
         let log = log(5);
         let mut events = log.subscribe();
         for _ in 0..EVENTS_MAX + 3 {
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_number_of_another_boot_is_an_explicit_gap() {
+    async fn number_from_another_boot_yields_a_gap() {
         let (earlier, later) = (log(5), log(9));
         earlier.push(user(1));
         later.push(user(2));

@@ -11,7 +11,7 @@ use tokio::sync::{broadcast, watch};
 use tokio::time::Instant;
 
 use super::event_log::{EventLog, Read};
-use super::severed::Severed;
+use super::partition::PartitionDetector;
 
 /// An event in the cluster, as observed by one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -193,7 +193,7 @@ impl ClusterEvents {
                 }
                 Read::Closed => return None,
                 // This subscription keeps the sender alive, so `changed` cannot fail.
-                Read::Nothing => drop(self.last.changed().await),
+                Read::Empty => drop(self.last.changed().await),
             }
         }
     }
@@ -205,16 +205,16 @@ pub(crate) async fn record_control(
     mut members: Events,
     mut workers: broadcast::Receiver<WorkerChange>,
 ) {
-    let _closes = CloseOnDrop(log.clone());
-    let mut severed = Severed::default();
+    let _close_on_drop = CloseOnDrop(log.clone());
+    let mut partitions = PartitionDetector::default();
     loop {
         tokio::select! {
             biased;
             member = members.next() => {
                 let Some(event) = member else { return };
-                let follows = severed.handle(Instant::now(), &event);
+                let derived = partitions.handle(Instant::now(), &event);
                 log.push(event.into());
-                follows.into_iter().for_each(|event| log.push(event));
+                derived.into_iter().for_each(|event| log.push(event));
             }
             worker = workers.recv() => match worker {
                 Ok(change) => log.push(change.into()),
@@ -228,10 +228,10 @@ pub(crate) async fn record_control(
 /// Records a worker's status changes in `log` until the worker stops.
 pub(crate) async fn record_worker(log: EventLog, worker: NodeId, mut view: watch::Receiver<WorkerView>) {
     let _closes = CloseOnDrop(log.clone());
-    let mut told = None;
+    let mut last_status = None;
     loop {
         let status = view.borrow_and_update().status;
-        if told.replace(status) != Some(status) {
+        if last_status.replace(status) != Some(status) {
             log.push(ClusterEvent::Worker { worker: worker.clone(), status, hosted: None });
         }
         if view.changed().await.is_err() {

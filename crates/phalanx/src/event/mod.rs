@@ -4,4 +4,4 @@
 
 pub(crate) mod event_log;
 pub(crate) mod events;
-pub(crate) mod severed;
+pub(crate) mod partition;

@@ -3,10 +3,10 @@
 //! Job specs and the state of their instances are in the metadata that all control nodes share. One control
 //! node supervises each job, and another takes over if it fails.
 
-mod acting;
-mod placed;
+mod missing_tasks;
 mod records;
-mod supervising;
+mod supervisor;
+mod task_calls;
 mod workers;
 
 use std::sync::Arc;
@@ -23,13 +23,13 @@ use tokio::sync::{mpsc, watch};
 
 use crate::data::DataSets;
 use crate::event::event_log::EventLog;
+use crate::shared::certificates::CertificateRegistry;
 use crate::shared::cluster::Ownership;
 use crate::shared::metadata::{MetadataHandle, SetError};
-use crate::shared::passports::KnownPassports;
-pub(crate) use placed::placed_on;
-use records::Stored;
+pub(crate) use missing_tasks::placed_on;
+use records::StoredJob;
 pub(crate) use records::TABLES;
-pub(crate) use supervising::{Supervising, is_supervised_by};
+pub(crate) use supervisor::{SupervisorDriver, is_supervised_by};
 
 /// The capacity of the queue of forgotten workers that the supervisor has yet to process.
 const FORGOTTEN_MAX: usize = 64;
@@ -109,7 +109,7 @@ struct Inner {
 
 /// Converts a failure to serialize a job's task input into a [`SpecError`]. Failures other than the size
 /// limit are logged, and reported as an unbounded length.
-fn unsendable(job: &JobName, error: &PayloadError) -> SpecError {
+fn payload_to_spec_error(job: &JobName, error: &PayloadError) -> SpecError {
     if let PayloadError::TooLarge { bytes, .. } = error {
         return SpecError::Body { length: *bytes };
     }
@@ -118,7 +118,7 @@ fn unsendable(job: &JobName, error: &PayloadError) -> SpecError {
 }
 
 /// The control node's services that the job supervisor uses.
-pub(crate) struct Surroundings {
+pub(crate) struct SupervisorContext {
     pub(crate) service: ControlService,
     pub(crate) ownership: watch::Receiver<Ownership>,
     pub(crate) view: watch::Receiver<Arc<ClusterView>>,
@@ -131,13 +131,13 @@ impl Jobs {
     /// Creates the jobs handle, and the driver that supervises this node's share of the jobs.
     pub(crate) fn new(
         metadata: MetadataHandle,
-        around: Surroundings,
-        passports: Arc<KnownPassports>,
-    ) -> (Self, Supervising) {
-        let (forgotten, forgets) = mpsc::channel(FORGOTTEN_MAX);
-        let view = around.view.clone();
-        let supervising = Supervising::new(metadata.clone(), around, passports, forgets);
-        (Self(Arc::new(Inner { metadata, view, forgotten })), supervising)
+        context: SupervisorContext,
+        certificates: Arc<CertificateRegistry>,
+    ) -> (Self, SupervisorDriver) {
+        let (forgotten, forgotten_receiver) = mpsc::channel(FORGOTTEN_MAX);
+        let view = context.view.clone();
+        let supervisor = SupervisorDriver::new(metadata.clone(), context, certificates, forgotten_receiver);
+        (Self(Arc::new(Inner { metadata, view, forgotten })), supervisor)
     }
 
     /// Returns a spec for a job of class `C` with the default policies. Adjust it as needed, then
@@ -148,7 +148,8 @@ impl Jobs {
     /// Returns [`SpecError`] if the task input is too large for a job or cannot be serialized. In the latter
     /// case, the type and the likely cause are logged, as in [`check_payload`](crate::check_payload).
     pub fn spec<C: JobClass>(name: JobName, task: &C::Task, count: Count) -> Result<JobSpec, SpecError> {
-        let body = EncodedTask::<C>::new(task).map_err(|error| unsendable(&name, &error))?.into_body();
+        let body =
+            EncodedTask::<C>::new(task).map_err(|error| payload_to_spec_error(&name, &error))?.into_body();
         let class = Class { name: C::NAME.to_owned(), version: C::VERSION };
         let spec = JobSpec::new(name, class, body, count);
         spec.check()?;
@@ -159,14 +160,14 @@ impl Jobs {
     /// class or class version than `C`.
     #[must_use]
     pub fn body<C: JobClass>(spec: &JobSpec) -> Option<C::Task> {
-        let is_it = spec.class.name == C::NAME && spec.class.version == C::VERSION;
-        postcard::from_bytes(&spec.body).ok().filter(|_| is_it)
+        let is_same_class = spec.class.name == C::NAME && spec.class.version == C::VERSION;
+        postcard::from_bytes(&spec.body).ok().filter(|_| is_same_class)
     }
 
     /// Returns the ID of the task of an instance's current attempt, or `None` if it has no task.
     #[must_use]
     pub fn task(record: &InstanceRecord) -> Option<TaskId> {
-        acting::task_of(record.place.as_ref()?.task.as_ref()?)
+        task_calls::task_of(record.place.as_ref()?.task.as_ref()?)
     }
 
     /// Creates a job, or replaces the spec of the job with the same name. Returns the stored spec, whose
@@ -177,8 +178,8 @@ impl Jobs {
     /// Returns [`JobChangeError`] if the change is rejected. Nothing has changed in that case.
     pub async fn apply(&self, spec: JobSpec) -> Result<JobSpec, JobChangeError> {
         let spec = match self.stored(&spec.name).await {
-            Some(Stored::Removing(_)) => return Err(JobChangeError::BeingRemoved(spec.name)),
-            Some(Stored::Job(previous)) => spec.after(&previous),
+            Some(StoredJob::Removing(_)) => return Err(JobChangeError::BeingRemoved(spec.name)),
+            Some(StoredJob::Job(previous)) => spec.after(&previous),
             None => JobSpec { version: 1, task_version: 1, ..spec },
         };
         self.write(spec).await
@@ -186,7 +187,7 @@ impl Jobs {
 
     async fn write(&self, spec: JobSpec) -> Result<JobSpec, JobChangeError> {
         spec.check()?;
-        self.0.metadata.set(records::job_key(&spec.name), Stored::Job(spec.clone()).encode()).await?;
+        self.0.metadata.set(records::job_key(&spec.name), StoredJob::Job(spec.clone()).encode()).await?;
         Ok(spec)
     }
 
@@ -239,9 +240,9 @@ impl Jobs {
     pub async fn remove(&self, name: &JobName) -> Result<(), JobChangeError> {
         match self.stored(name).await {
             None => Err(JobChangeError::NotFound(name.clone())),
-            Some(Stored::Removing(_)) => Ok(()),
-            Some(Stored::Job(spec)) => {
-                Ok(self.0.metadata.set(records::job_key(name), Stored::Removing(spec).encode()).await?)
+            Some(StoredJob::Removing(_)) => Ok(()),
+            Some(StoredJob::Job(spec)) => {
+                Ok(self.0.metadata.set(records::job_key(name), StoredJob::Removing(spec).encode()).await?)
             }
         }
     }
@@ -249,10 +250,10 @@ impl Jobs {
     /// Returns every job in this node's metadata, sorted by name.
     pub async fn list(&self) -> Vec<Job> {
         let (jobs, mut instances) = records::read(&self.0.metadata).await;
-        let with_instances = |(name, stored): (JobName, Stored)| {
+        let with_instances = |(name, stored): (JobName, StoredJob)| {
             let (spec, is_being_removed) = match stored {
-                Stored::Job(spec) => (spec, false),
-                Stored::Removing(spec) => (spec, true),
+                StoredJob::Job(spec) => (spec, false),
+                StoredJob::Removing(spec) => (spec, true),
             };
             let mut instances = instances.remove(&name).unwrap_or_default();
             instances.sort_by(|a, b| a.instance.cmp(&b.instance));
@@ -300,12 +301,12 @@ impl Jobs {
     async fn current(&self, name: &JobName) -> Result<JobSpec, JobChangeError> {
         match self.stored(name).await {
             None => Err(JobChangeError::NotFound(name.clone())),
-            Some(Stored::Removing(_)) => Err(JobChangeError::BeingRemoved(name.clone())),
-            Some(Stored::Job(spec)) => Ok(spec),
+            Some(StoredJob::Removing(_)) => Err(JobChangeError::BeingRemoved(name.clone())),
+            Some(StoredJob::Job(spec)) => Ok(spec),
         }
     }
 
-    async fn stored(&self, name: &JobName) -> Option<Stored> {
+    async fn stored(&self, name: &JobName) -> Option<StoredJob> {
         records::find(&self.0.metadata, name).await
     }
 }

@@ -9,7 +9,7 @@ use phalanx_supervision::{InstanceName, InstanceRecord, JobName, JobRecord, JobS
 use serde::{Deserialize, Serialize};
 
 use crate::shared::metadata::MetadataHandle;
-use crate::shared::tables::{Declared, table};
+use crate::shared::tables::{TableSpec, table};
 
 const JOBS: &str = "jobs";
 const INSTANCES: &str = "instances";
@@ -20,19 +20,19 @@ const JOB_RECORDS: &str = "job-records";
 const JOB_RECORD_FORMAT: u8 = 1;
 
 /// The metadata tables of jobs. The last writer wins.
-pub(crate) const TABLES: [Declared; 3] =
+pub(crate) const TABLES: [TableSpec; 3] =
     [(JOBS, Rule::LastWriter), (INSTANCES, Rule::LastWriter), (JOB_RECORDS, Rule::LastWriter)];
 
 /// The value that is stored under a job's name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Stored {
+pub(crate) enum StoredJob {
     /// An active job with this spec.
     Job(JobSpec),
     /// A removed job whose tasks have yet to end.
     Removing(JobSpec),
 }
 
-impl Stored {
+impl StoredJob {
     pub(crate) fn encode(&self) -> Bytes {
         encode(self)
     }
@@ -74,8 +74,9 @@ pub(crate) fn instance_key(job: &JobName, instance: &InstanceName) -> Key {
     key(INSTANCES, &format!("{job} {}", instance_text(instance)))
 }
 
-fn key(of: &'static str, name: &str) -> Key {
-    Key::new(table(of), name).expect("job and node names fit in a key and contain no control characters")
+fn key(table_name: &'static str, name: &str) -> Key {
+    Key::new(table(table_name), name)
+        .expect("job and node names fit in a key and contain no control characters")
 }
 
 /// Formats an instance name for workers. The `#` before an index is unambiguous, because node names cannot
@@ -99,9 +100,9 @@ pub(crate) fn instance_name(text: &str) -> Option<InstanceName> {
 /// version.
 pub(crate) async fn read(
     metadata: &MetadataHandle,
-) -> (BTreeMap<JobName, Stored>, BTreeMap<JobName, Vec<InstanceRecord>>) {
+) -> (BTreeMap<JobName, StoredJob>, BTreeMap<JobName, Vec<InstanceRecord>>) {
     let jobs = metadata.table(table(JOBS)).await.into_iter().filter_map(|(_, value)| {
-        let stored: Stored = postcard::from_bytes(&value).ok()?;
+        let stored: StoredJob = postcard::from_bytes(&value).ok()?;
         Some((stored.spec().name.clone(), stored))
     });
     let jobs = jobs.collect();
@@ -116,7 +117,7 @@ pub(crate) async fn read(
 
 /// All job metadata that a supervisor reads.
 pub(crate) struct Snapshot {
-    pub(crate) jobs: BTreeMap<JobName, Stored>,
+    pub(crate) jobs: BTreeMap<JobName, StoredJob>,
     pub(crate) instances: BTreeMap<JobName, Vec<InstanceRecord>>,
     /// Still encoded, because a supervisor needs only those of the jobs that it takes over.
     pub(crate) job_records: BTreeMap<Key, Bytes>,
@@ -132,7 +133,7 @@ impl Snapshot {
 }
 
 /// Reads the stored spec of one job.
-pub(crate) async fn find(metadata: &MetadataHandle, name: &JobName) -> Option<Stored> {
+pub(crate) async fn find(metadata: &MetadataHandle, name: &JobName) -> Option<StoredJob> {
     postcard::from_bytes(&metadata.value(job_key(name)).await?).ok()
 }
 
@@ -152,7 +153,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_a_worker_says_of_an_instance_is_understood(index: u32, node in "[a-zA-Z0-9._-]{1,64}") {
+        fn instance_name_round_trips(index: u32, node in "[a-zA-Z0-9._-]{1,64}") {
             for name in [InstanceName::Index(index), InstanceName::Node(NodeId::new(&node).unwrap())] {
                 prop_assert_eq!(instance_name(&instance_text(&name)), Some(name.clone()));
                 // Even the longest names fit in a key.

@@ -18,7 +18,7 @@ const REHOSTED_AFTER: Duration = Duration::from_secs(10);
 /// The changes that one listing of the cluster's workers revealed.
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
-    pub(crate) there: Vec<NodeReport>,
+    pub(crate) connected: Vec<NodeReport>,
     pub(crate) lost: Vec<NodeId>,
     /// The workers that disconnected after stopping gracefully with no task left.
     pub(crate) left: Vec<NodeId>,
@@ -26,7 +26,7 @@ pub(crate) struct Changes {
 
 /// The last observed state of a worker.
 #[derive(Debug)]
-struct Known {
+struct TrackedWorker {
     /// The control node that hosted the worker.
     owner: NodeId,
     status: NodeStatus,
@@ -35,7 +35,7 @@ struct Known {
     gone_at: Option<Instant>,
 }
 
-impl Known {
+impl TrackedWorker {
     /// Whether the worker was stopping or stopped when last seen. Such a worker does not count toward a mass
     /// failure.
     fn has_stopped(&self) -> bool {
@@ -53,7 +53,7 @@ impl Known {
 pub(crate) struct Workers {
     /// The connected and recently lost workers. A lost one is dropped after a while, but the supervisor still
     /// treats it as lost.
-    known: BTreeMap<NodeId, Known>,
+    known: BTreeMap<NodeId, TrackedWorker>,
     mass: MassFailure,
 }
 
@@ -63,14 +63,20 @@ impl Workers {
     ///
     /// A worker counts as having left only if its last owner is alive. Otherwise it may be running tasks
     /// again under an owner that this node cannot see, so it counts as lost.
-    pub(crate) fn look(&mut self, now: Instant, nodes: Nodes, is_alive: impl Fn(&NodeId) -> bool) -> Changes {
+    pub(crate) fn update(
+        &mut self,
+        now: Instant,
+        nodes: Nodes,
+        is_alive: impl Fn(&NodeId) -> bool,
+    ) -> Changes {
         let mut changes = Changes::default();
-        let is_whole = nodes.silent.is_empty();
+        let is_complete = nodes.silent.is_empty();
         let connected = nodes.nodes.into_iter().filter(|summary| summary.status != NodeStatus::NotConnected);
         let seen: BTreeMap<NodeId, NodeSummary> =
             connected.map(|summary| (summary.node.clone(), summary)).collect();
-        let is_gone =
-            |node: &NodeId, known: &Known| is_whole && known.gone_at.is_none() && !seen.contains_key(node);
+        let is_gone = |node: &NodeId, known: &TrackedWorker| {
+            is_complete && known.gone_at.is_none() && !seen.contains_key(node)
+        };
         for (node, known) in self.known.iter_mut().filter(|(node, known)| is_gone(node, known)) {
             known.gone_at = Some(now);
             // A control node's local worker always disappears with it.
@@ -80,8 +86,8 @@ impl Workers {
         }
         for (node, summary) in seen {
             let (owner, status, tasks) = (summary.owner.clone(), summary.status, summary.tasks);
-            self.known.insert(node, Known { owner, status, tasks, gone_at: None });
-            changes.there.push(report(summary));
+            self.known.insert(node, TrackedWorker { owner, status, tasks, gone_at: None });
+            changes.connected.push(report(summary));
         }
         self.known.retain(|_, known| known.gone_at.is_none_or(|at| now < at + LOST_PROXY_KEPT));
         let counts = self.counts(now);
@@ -91,7 +97,7 @@ impl Workers {
 
     /// Counts the hosted and lost workers. Workers that may still be failing over are not counted as lost.
     fn counts(&self, now: Instant) -> LossCounts {
-        let missing = || self.known.values().filter_map(Known::missing_since);
+        let missing = || self.known.values().filter_map(TrackedWorker::missing_since);
         let lost = || missing().filter(|at| now >= *at + REHOSTED_AFTER);
         LossCounts {
             hosted: self.hosted(),
@@ -105,7 +111,7 @@ impl Workers {
     }
 
     fn missing(&self) -> usize {
-        self.known.values().filter_map(Known::missing_since).count()
+        self.known.values().filter_map(TrackedWorker::missing_since).count()
     }
 
     /// Whether most of the cluster's workers are missing right now, or were lost together and have not
@@ -155,22 +161,22 @@ mod tests {
     /// A control node is killed with its local worker and the three that it hosted, and one more worker dies.
     /// The three fail over at once, so the tasks of the other two must be replaced.
     #[tokio::test(start_paused = true)]
-    async fn workers_that_only_change_their_control_node_are_no_mass_failure() {
+    async fn workers_that_fail_over_are_not_a_mass_failure() {
         let all = ["a", "b", "c", "d", "e", "f", "g", "h"];
         let (mut workers, start) = (Workers::default(), Instant::now());
-        workers.look(start, nodes(&all), |_| true);
+        workers.update(start, nodes(&all), |_| true);
         let at = |seconds| start + Duration::from_secs(seconds);
-        assert_eq!(workers.look(at(1), nodes(&all[5..]), |_| true).lost.len(), 5);
+        assert_eq!(workers.update(at(1), nodes(&all[5..]), |_| true).lost.len(), 5);
         assert!(workers.has_mass_failure(), "a failover cannot be told from a loss yet");
-        workers.look(at(3), nodes(&all[2..]), |_| true);
+        workers.update(at(3), nodes(&all[2..]), |_| true);
         assert!(!workers.has_mass_failure());
-        workers.look(at(30), nodes(&all[2..]), |_| true);
+        workers.update(at(30), nodes(&all[2..]), |_| true);
         assert!(!workers.has_mass_failure());
     }
 
     /// In a rolling restart, each worker reports that it is stopping.
     #[tokio::test(start_paused = true)]
-    async fn workers_that_have_stopped_are_no_mass_failure_and_have_no_task_left() {
+    async fn stopped_workers_are_not_a_mass_failure_and_count_as_left_only_without_tasks() {
         let all = ["a", "b", "c", "d", "e"];
         let (mut workers, start) = (Workers::default(), Instant::now());
         let mut stopped = nodes(&all);
@@ -178,8 +184,8 @@ mod tests {
         for (node, end) in stopped.nodes.iter_mut().zip(ends) {
             (node.status, node.tasks) = end;
         }
-        workers.look(start, stopped, |_| true);
-        let changes = workers.look(start + Duration::from_secs(1), nodes(&all[3..]), |_| true);
+        workers.update(start, stopped, |_| true);
+        let changes = workers.update(start + Duration::from_secs(1), nodes(&all[3..]), |_| true);
         let names = |nodes: Vec<NodeId>| nodes.iter().map(ToString::to_string).collect::<Vec<_>>();
         assert_eq!(
             (names(changes.left), names(changes.lost)),
@@ -191,30 +197,30 @@ mod tests {
     /// A partitioned control node sees all workers disappear, including a stopped one that may be ready
     /// again.
     #[tokio::test(start_paused = true)]
-    async fn that_a_worker_has_left_is_certain_with_its_owner_only() {
+    async fn stopped_worker_counts_as_left_only_if_its_owner_is_alive() {
         for is_alive in [true, false] {
             let (mut workers, start) = (Workers::default(), Instant::now());
             let mut stopped = nodes(&["a", "b", "c"]);
             stopped.nodes[0].status = NodeStatus::Stopped;
-            workers.look(start, stopped, |_| true);
-            let changes = workers.look(start + Duration::from_secs(1), nodes(&["b", "c"]), |_| is_alive);
+            workers.update(start, stopped, |_| true);
+            let changes = workers.update(start + Duration::from_secs(1), nodes(&["b", "c"]), |_| is_alive);
             assert_eq!((changes.left.len() == 1, changes.lost.len() == 1), (is_alive, !is_alive));
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn most_workers_that_stay_away_are_one() {
+    async fn loss_of_most_workers_is_a_mass_failure_until_most_return() {
         let all = ["a", "b", "c", "d", "e", "f", "g", "h"];
         let (mut workers, start) = (Workers::default(), Instant::now());
-        workers.look(start, nodes(&all), |_| true);
+        workers.update(start, nodes(&all), |_| true);
         let at = |seconds| start + Duration::from_secs(seconds);
         for seconds in 1..20 {
-            workers.look(at(seconds), nodes(&all[5..]), |_| true);
+            workers.update(at(seconds), nodes(&all[5..]), |_| true);
             assert!(workers.has_mass_failure());
         }
-        workers.look(at(20), nodes(&all[4..]), |_| true);
+        workers.update(at(20), nodes(&all[4..]), |_| true);
         assert!(workers.has_mass_failure(), "the mass failure lasts until most workers have returned");
-        workers.look(at(21), nodes(&all[1..]), |_| true);
+        workers.update(at(21), nodes(&all[1..]), |_| true);
         assert!(!workers.has_mass_failure());
     }
 }

@@ -55,7 +55,7 @@ impl Default for LinkCounts {
 
 impl LinkCounts {
     pub(crate) fn note_lost(&self, lost: &LinkLost) {
-        self.lost.note(match lost {
+        self.lost.increment(match lost {
             LinkLost::ClosedHere(_) => "closed_here",
             LinkLost::ClosedByPeer(CloseReason::Shutdown) => "peer_stopped",
             LinkLost::ClosedByPeer(_) => "closed_by_peer",
@@ -67,7 +67,7 @@ impl LinkCounts {
     }
 
     pub(crate) fn note_dialled<T>(&self, dialled: &Result<T, DialError>) {
-        self.dialled.note(match dialled {
+        self.dialled.increment(match dialled {
             Ok(_) => "linked",
             Err(DialError::Unreachable { .. }) => "unreachable",
             Err(DialError::TimedOut) => "timed_out",
@@ -88,7 +88,7 @@ impl LinkCounts {
     }
 
     pub(crate) fn note_refused(&self, error: &HandshakeError) {
-        self.refused.note(match error {
+        self.refused.increment(match error {
             HandshakeError::Malformed { .. }
             | HandshakeError::OutOfOrder { .. }
             | HandshakeError::CalledInvalid => "malformed",

@@ -57,7 +57,7 @@ impl Gossip {
         let (syncs, waiting) = mpsc::channel(SYNCS_WAITING_MAX);
         let peer = link.peer().boot.clone();
         self.peers().insert(peer.node.clone(), Peer { link, syncs });
-        self.tell(Incoming::Reachable { peer, address: None }).await;
+        self.deliver(Incoming::Reachable { peer, address: None }).await;
         send_syncs(carrier, waiting)
     }
 
@@ -66,7 +66,7 @@ impl Gossip {
         let removed = {
             let mut peers = self.peers();
             let is_current =
-                peers.get(&peer.node).is_some_and(|present| super::carrier::link_id(&present.link) == link);
+                peers.get(&peer.node).is_some_and(|current| super::carrier::link_id(&current.link) == link);
             is_current && peers.remove(&peer.node).is_some()
         };
         if removed {
@@ -74,7 +74,7 @@ impl Gossip {
                 LinkLost::ProcessGone | LinkLost::Reset => LinkLoss::ProcessGone,
                 _ => LinkLoss::Unknown,
             };
-            self.tell(Incoming::Unreachable { node: peer.node.clone(), cause }).await;
+            self.deliver(Incoming::Unreachable { node: peer.node.clone(), cause }).await;
         }
     }
 
@@ -94,11 +94,11 @@ impl Gossip {
             if frame.kind != Kind::Gossip as u8 {
                 return;
             }
-            self.tell(Incoming::Sync { from: from.clone(), bytes: frame.body }).await;
+            self.deliver(Incoming::Sync { from: from.clone(), bytes: frame.body }).await;
         }
     }
 
-    async fn tell(&self, incoming: Incoming) {
+    async fn deliver(&self, incoming: Incoming) {
         // This cannot fail, because `self` owns the receiver.
         let _ = self.0.incoming.send(incoming).await;
     }

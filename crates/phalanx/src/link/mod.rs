@@ -2,13 +2,13 @@
 //!
 //! This module manages established links. `peering`, which dials and admits peers, builds on it.
 
-pub(crate) mod answers;
+pub(crate) mod advertised;
 pub(crate) mod carrier;
+pub(crate) mod certificate;
 pub(crate) mod counts;
 pub(crate) mod gossip;
+pub(crate) mod host_names;
 pub(crate) mod links;
-pub(crate) mod namesakes;
-pub(crate) mod naming;
+pub(crate) mod metrics_handler;
+pub(crate) mod name_conflicts;
 pub(crate) mod news;
-pub(crate) mod own_passport;
-pub(crate) mod whereabouts;

@@ -68,9 +68,9 @@ mod tests {
 
     /// A collector of fixed metrics.
     #[derive(Debug)]
-    struct Still(Vec<MetricFamily>);
+    struct FixedMetrics(Vec<MetricFamily>);
 
-    impl Collector for Still {
+    impl Collector for FixedMetrics {
         fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
             self.0.iter().try_for_each(|family| encode_family(&mut encoder, family))
         }
@@ -78,38 +78,40 @@ mod tests {
 
     /// Parses a text exposition for comparison, ignoring the order of lines and labels, and a trailing `.0`
     /// on numbers.
-    fn said(text: &str) -> BTreeSet<(&str, BTreeSet<&str>, &str)> {
-        let said = text.lines().map(|line| match line.split_once('{').zip(line.rsplit_once("} ")) {
+    fn normalized(text: &str) -> BTreeSet<(&str, BTreeSet<&str>, &str)> {
+        let normalized = text.lines().map(|line| match line.split_once('{').zip(line.rsplit_once("} ")) {
             Some(((name, _), (all, value))) => (name, all[name.len() + 1..].split(',').collect(), value),
             None => (line, BTreeSet::new(), ""),
         });
-        let whole = |text: &str| text.strip_suffix(".0").map_or(text.len(), str::len);
-        said.map(|(name, labels, value)| (&name[..whole(name)], labels, &value[..whole(value)])).collect()
+        let trimmed_len = |text: &str| text.strip_suffix(".0").map_or(text.len(), str::len);
+        normalized
+            .map(|(name, labels, value)| (&name[..trimmed_len(name)], labels, &value[..trimmed_len(value)]))
+            .collect()
     }
 
     /// This also validates this crate's text formats against `prometheus-client`.
     #[tokio::test]
-    async fn a_registry_writes_what_the_node_writes_itself() {
+    async fn registry_output_matches_the_nodes_own_output() {
         let secret = Secret::generate(&SystemEntropy::new());
         let control =
             Control::builder("media", &secret).id("c").listen("127.0.0.1:0").config(Config::local());
         let control = control.start().await.unwrap();
         let families = control.metrics().read().await;
         let mut registry = Registry::default();
-        registry.register_collector(Box::new(Still(families.clone())));
+        registry.register_collector(Box::new(FixedMetrics(families.clone())));
         let (mut open, mut plain) = (String::new(), String::new());
         text::encode(&mut open, &registry).unwrap();
         prometheus_text::encode(&mut plain, &registry).unwrap();
-        assert_eq!(said(&MetricsFormat::OpenMetrics.write(&families)), said(&open));
+        assert_eq!(normalized(&MetricsFormat::OpenMetrics.write(&families)), normalized(&open));
         // In this format, `prometheus-client` writes whole bucket bounds without `.0`. This crate writes them
         // the same in both formats, so that series continue if a scraper switches format.
         let ours = MetricsFormat::Prometheus.write(&families).replace(".0\"", "\"");
-        assert_eq!(said(&ours), said(&plain.replace(".0\"", "\"")));
+        assert_eq!(normalized(&ours), normalized(&plain.replace(".0\"", "\"")));
 
         let mut registry = Registry::default();
         registry.register_collector(Box::new(control.metrics()));
-        let mut asked = String::new();
-        text::encode(&mut asked, &registry).unwrap();
-        assert!(asked.contains("\nphalanx_majority 1"), "{asked}");
+        let mut scraped = String::new();
+        text::encode(&mut scraped, &registry).unwrap();
+        assert!(scraped.contains("\nphalanx_majority 1"), "{scraped}");
     }
 }

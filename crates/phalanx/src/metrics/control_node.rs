@@ -10,7 +10,7 @@ use phalanx_supervision::{InstanceState, JobState};
 use super::families::Families;
 use super::names;
 use crate::control::Handles;
-use crate::data::Kept;
+use crate::data::RepairStats;
 use crate::jobs::{Job, is_supervised_by};
 use crate::topics::TopicsStatus;
 
@@ -18,7 +18,7 @@ use crate::topics::TopicsStatus;
 const JOBS_MAX: usize = 1_000;
 
 /// Adds the metrics of the calls that pass through this node, and of the workers that it hosts.
-pub(super) fn tell_calls(told: &mut Families, counts: &ControlCounts) {
+pub(super) fn collect_calls(families: &mut Families, counts: &ControlCounts) {
     for ((kind, class), calls) in &counts.calls {
         for (outcome, count) in [
             ("done", calls.done),
@@ -27,62 +27,62 @@ pub(super) fn tell_calls(told: &mut Families, counts: &ControlCounts) {
             ("not_executed", calls.not_executed),
             ("unknown", calls.unknown),
         ] {
-            told.count(names::CALLS, &[class, kind, outcome], count);
+            families.count(names::CALLS, &[class, kind, outcome], count);
         }
-        told.durations(names::CALL_DURATIONS, &[class, kind], &calls.durations);
+        families.durations(names::CALL_DURATIONS, &[class, kind], &calls.durations);
     }
-    told.count(names::CALLS_IN_FLIGHT, &[], counts.calls_in_flight);
+    families.count(names::CALLS_IN_FLIGHT, &[], counts.calls_in_flight);
     for (reason, count) in &counts.failures {
-        told.count(names::CALL_FAILURES, &[reason], *count);
+        families.count(names::CALL_FAILURES, &[reason], *count);
     }
-    told.count(names::CALL_REPEATS, &[], counts.repeats);
-    told.count(names::LOOKUPS, &[], counts.lookups);
+    families.count(names::CALL_REPEATS, &[], counts.repeats);
+    families.count(names::LOOKUPS, &[], counts.lookups);
     for (class, durations) in &counts.event_handlers {
-        told.durations(names::EVENT_HANDLERS, &[class], durations);
+        families.durations(names::EVENT_HANDLERS, &[class], durations);
     }
     for status in [NodeStatus::Ready, NodeStatus::Standby, NodeStatus::Stopping, NodeStatus::Stopped] {
         let workers = counts.workers.get(&status).copied().unwrap_or_default();
-        told.count(names::WORKERS, &[&status.to_string()], workers);
+        families.count(names::WORKERS, &[&status.to_string()], workers);
     }
-    told.count(names::HANDOVERS, &["given"], counts.handovers.given);
-    told.count(names::HANDOVERS, &["failed"], counts.handovers.failed);
-    told.count(names::HANDOVERS_WAITING, &[], counts.handovers.waiting);
-    told.durations(names::HANDOVER_DURATIONS, &[], &counts.handovers.durations);
+    families.count(names::HANDOVERS, &["given"], counts.handovers.given);
+    families.count(names::HANDOVERS, &["failed"], counts.handovers.failed);
+    families.count(names::HANDOVERS_WAITING, &[], counts.handovers.waiting);
+    families.durations(names::HANDOVER_DURATIONS, &[], &counts.handovers.durations);
 }
 
 /// Adds the metrics of membership and of the shared metadata, as this node sees them.
-pub(super) async fn tell_cluster(told: &mut Families, handles: &Handles, me: &NodeId) {
+pub(super) async fn collect_cluster(families: &mut Families, handles: &Handles, me: &NodeId) {
     let view = handles.membership.view().borrow().clone();
-    for (word, liveness) in [
+    for (label, liveness) in [
         ("alive", Liveness::Alive),
         ("suspect", Liveness::Suspect),
         ("down", Liveness::Down),
         ("left", Liveness::Left),
     ] {
-        let is_so = |member: &&phalanx_membership::MemberView| {
+        let has_liveness = |member: &&phalanx_membership::MemberView| {
             member.liveness == liveness && member.role == Role::Control
         };
-        told.count(names::MEMBERS, &[word], view.members.iter().filter(is_so).count() as u64);
+        families.count(names::MEMBERS, &[label], view.members.iter().filter(has_liveness).count() as u64);
     }
-    told.count(names::MAJORITY, &[], view.majority.into());
-    told.count(names::SELF_DOUBT, &[], handles.membership.self_doubt().into());
+    families.count(names::MAJORITY, &[], view.majority.into());
+    families.count(names::SELF_DOUBT, &[], handles.membership.self_doubt().into());
     let events = handles.log.counts();
-    told.count(names::SUSPICIONS, &[], events.suspicions);
-    told.count(names::REDELIVERED, &[], events.redelivered);
-    told.count(names::JOB_ATTEMPTS, &[], events.attempts);
+    families.count(names::SUSPICIONS, &[], events.suspicions);
+    families.count(names::REDELIVERED, &[], events.redelivered);
+    families.count(names::JOB_ATTEMPTS, &[], events.attempts);
     let share = handles.ownership.borrow().placement().share(me);
-    told.count(names::PARTITIONS, &[], share as u64);
-    told.count(names::WORKERS_MISSING, &[], handles.missing.known().list().len() as u64);
+    families.count(names::PARTITIONS, &[], share as u64);
+    families.count(names::WORKERS_MISSING, &[], handles.missing.table().list().len() as u64);
     let metadata = handles.metadata.status().await;
-    told.count(names::METADATA_RECORDS, &[], metadata.records as u64);
-    told.count(names::METADATA_BYTES, &[], metadata.bytes as u64);
-    told.count(names::METADATA_REFUSED, &[], metadata.parts_refused + metadata.records_without_room);
-    let ahead = handles.metadata.knowledge().borrow().clock_ahead_minutes.unwrap_or_default();
-    told.tell(names::CLOCK_AHEAD, &[], ahead as f64 * 60.0);
+    families.count(names::METADATA_RECORDS, &[], metadata.records as u64);
+    families.count(names::METADATA_BYTES, &[], metadata.bytes as u64);
+    families.count(names::METADATA_REFUSED, &[], metadata.parts_refused + metadata.records_without_room);
+    let ahead = handles.metadata.sync_state().borrow().clock_ahead_minutes.unwrap_or_default();
+    families.number(names::CLOCK_AHEAD, &[], ahead as f64 * 60.0);
 }
 
 /// Adds the metrics of the jobs that this node supervises, so that each job is counted once in the cluster.
-pub(super) async fn tell_jobs(told: &mut Families, handles: &Handles, me: &NodeId) {
+pub(super) async fn collect_jobs(families: &mut Families, handles: &Handles, me: &NodeId) {
     let ownership = handles.ownership.borrow().clone();
     let mut jobs = handles.jobs.list().await;
     jobs.retain(|job| is_supervised_by(&job.spec.name, &ownership, me));
@@ -91,12 +91,16 @@ pub(super) async fn tell_jobs(told: &mut Families, handles: &Handles, me: &NodeI
         states.push(handles.jobs.state(job).await);
     }
     for state in JOB_STATES {
-        told.count(names::JOBS, &[state.as_str()], states.iter().filter(|own| **own == state).count() as u64);
+        families.count(
+            names::JOBS,
+            &[state.as_str()],
+            states.iter().filter(|own| **own == state).count() as u64,
+        );
     }
     for (name, sums) in summed(&jobs) {
-        told.count(names::JOB_TASKS_WANTED, &[name], sums.wanted);
+        families.count(names::JOB_TASKS_WANTED, &[name], sums.wanted);
         for (state, count) in sums.states {
-            told.count(names::JOB_TASKS, &[name, &state.to_string()], count);
+            families.count(names::JOB_TASKS, &[name, &state.to_string()], count);
         }
     }
 }
@@ -150,46 +154,46 @@ fn summed(jobs: &[Job]) -> BTreeMap<&str, Instances> {
 }
 
 /// Adds the metrics of the sets that this node coordinates, so that each set is counted once in the cluster.
-pub(super) fn tell_data(told: &mut Families, kept: &Kept) {
-    for (set, tally) in &kept.sets {
+pub(super) fn collect_data(families: &mut Families, stats: &RepairStats) {
+    for (set, tally) in &stats.sets {
         let set = [set.as_str()];
-        told.count(names::DATA_ENTRIES, &set, tally.entries);
-        told.count(names::DATA_BYTES, &set, tally.bytes);
-        told.count(names::DATA_PARTS_SHORT, &set, tally.parts_short);
-        told.count(names::DATA_PARTS_WITHOUT_ROOM, &set, tally.parts_without_room);
-        told.count(names::DATA_SHARDS_UNAVAILABLE, &set, tally.shards_unavailable);
-        told.count(names::DATA_REPLICAS_FILLING, &set, tally.replicas_filling);
+        families.count(names::DATA_ENTRIES, &set, tally.entries);
+        families.count(names::DATA_BYTES, &set, tally.bytes);
+        families.count(names::DATA_PARTS_SHORT, &set, tally.parts_short);
+        families.count(names::DATA_PARTS_WITHOUT_ROOM, &set, tally.parts_without_room);
+        families.count(names::DATA_SHARDS_UNAVAILABLE, &set, tally.shards_unavailable);
+        families.count(names::DATA_REPLICAS_FILLING, &set, tally.replicas_filling);
     }
-    told.count(names::DATA_REPAIRED, &[], kept.repaired);
+    families.count(names::DATA_REPAIRED, &[], stats.repaired);
 }
 
 /// Adds the metrics of topics and MQTT clients.
-pub(super) fn tell_topics(told: &mut Families, status: &TopicsStatus) {
+pub(super) fn collect_topics(families: &mut Families, status: &TopicsStatus) {
     let exchange = &status.exchange;
-    told.count(names::TOPIC_FILTERS, &[], exchange.routes);
-    told.count(names::TOPIC_RETAINED, &[], exchange.retained);
-    told.count(names::TOPIC_RETAINED_BYTES, &[], exchange.retained_bytes);
-    told.count(names::TOPIC_OUTBOX_BYTES, &[], exchange.outbox_bytes);
-    for (way, count) in [
+    families.count(names::TOPIC_FILTERS, &[], exchange.routes);
+    families.count(names::TOPIC_RETAINED, &[], exchange.retained);
+    families.count(names::TOPIC_RETAINED_BYTES, &[], exchange.retained_bytes);
+    families.count(names::TOPIC_OUTBOX_BYTES, &[], exchange.outbox_bytes);
+    for (direction, count) in [
         ("published", exchange.published),
         ("forwarded", exchange.forwarded),
         ("received", exchange.received),
     ] {
-        told.count(names::TOPIC_MESSAGES, &[way], count);
+        families.count(names::TOPIC_MESSAGES, &[direction], count);
     }
     for (reason, count) in [
         ("not_forwarded", exchange.lost),
         ("slow_subscriber", status.missed),
         ("not_retained", exchange.not_retained),
     ] {
-        told.count(names::TOPIC_LOST, &[reason], count);
+        families.count(names::TOPIC_LOST, &[reason], count);
     }
     let clients = &status.clients;
     let away = clients.clients.saturating_sub(clients.connected);
-    told.count(names::MQTT_CLIENTS, &["connected"], clients.connected as u64);
-    told.count(names::MQTT_CLIENTS, &["away"], away as u64);
-    told.count(names::MQTT_MESSAGES, &["in"], clients.received);
-    told.count(names::MQTT_MESSAGES, &["out"], clients.sent);
+    families.count(names::MQTT_CLIENTS, &["connected"], clients.connected as u64);
+    families.count(names::MQTT_CLIENTS, &["away"], away as u64);
+    families.count(names::MQTT_MESSAGES, &["in"], clients.received);
+    families.count(names::MQTT_MESSAGES, &["out"], clients.sent);
     for (reason, count) in [
         ("queue_full", clients.overflowed),
         ("away", clients.away),
@@ -198,9 +202,9 @@ pub(super) fn tell_topics(told: &mut Families, status: &TopicsStatus) {
         ("denied", clients.denied),
         ("refused", clients.refused),
     ] {
-        told.count(names::MQTT_DROPPED, &[reason], count);
+        families.count(names::MQTT_DROPPED, &[reason], count);
     }
-    told.count(names::MQTT_CLOSED, &["taken_over"], clients.taken_over);
-    told.count(names::MQTT_CLOSED, &["malformed"], clients.malformed);
-    told.count(names::MQTT_MOVED, &[], clients.moved);
+    families.count(names::MQTT_CLOSED, &["taken_over"], clients.taken_over);
+    families.count(names::MQTT_CLOSED, &["malformed"], clients.malformed);
+    families.count(names::MQTT_MOVED, &[], clients.moved);
 }

@@ -85,9 +85,14 @@ pub(super) struct Families(BTreeMap<&'static str, MetricFamily>);
 impl Families {
     /// Creates the empty families of a control node or a worker.
     pub(super) fn new(is_control: bool) -> Self {
-        let told = DEFINITIONS.iter().filter(|family| is_control || family.nodes == Nodes::All);
-        let family = |of: &Definition| (of.name, MetricFamily::new(of.name, of.kind, of.help, of.labels));
-        Self(told.map(family).collect())
+        let definitions = DEFINITIONS.iter().filter(|family| is_control || family.nodes == Nodes::All);
+        let family = |definition: &Definition| {
+            (
+                definition.name,
+                MetricFamily::new(definition.name, definition.kind, definition.help, definition.labels),
+            )
+        };
+        Self(definitions.map(family).collect())
     }
 
     fn add(&mut self, name: &str, labels: &[&str], value: MetricValue) {
@@ -98,14 +103,14 @@ impl Families {
     }
 
     /// Adds a series with a floating-point value.
-    pub(super) fn tell(&mut self, name: &str, labels: &[&str], value: f64) {
+    pub(super) fn number(&mut self, name: &str, labels: &[&str], value: f64) {
         self.add(name, labels, MetricValue::Number(value));
     }
 
     /// Adds a series with an integer value.
     pub(super) fn count(&mut self, name: &str, labels: &[&str], value: u64) {
         // Exact up to 2^53.
-        self.tell(name, labels, value as f64);
+        self.number(name, labels, value as f64);
     }
 
     /// Adds a histogram series of durations, in seconds.

@@ -5,11 +5,11 @@
 
 #[cfg(feature = "prometheus-client-0_26")]
 mod collector;
+mod common;
 mod control_node;
-mod each_node;
 mod families;
 mod names;
-mod questions;
+mod remote;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -24,7 +24,7 @@ use phalanx_jobs::Spawn;
 use tokio::sync::watch;
 
 pub use families::{MetricFamily, MetricKind, MetricSeries, MetricValue};
-pub use questions::MetricsError;
+pub use remote::MetricsError;
 pub use text::MetricsFormat;
 
 use crate::control::Handles;
@@ -46,7 +46,7 @@ use families::Families;
 pub struct NodeMetrics(Arc<Sources>);
 
 /// The longest that [`NodeMetrics::read_blocking`] blocks its caller.
-const BLOCKED_MAX: Duration = Duration::from_secs(1);
+const BLOCKING_READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl fmt::Debug for NodeMetrics {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -63,12 +63,12 @@ struct Sources {
 }
 
 impl NodeMetrics {
-    pub(crate) fn of_control(node: &Arc<Node>, handles: &Handles) -> Self {
+    pub(crate) fn for_control(node: &Arc<Node>, handles: &Handles) -> Self {
         let (node, discovery) = (Arc::downgrade(node), handles.discovery.clone());
         Self(Arc::new(Sources { node, discovery, control: Some(handles.clone()) }))
     }
 
-    pub(crate) fn of_worker(node: &Arc<Node>, discovery: watch::Receiver<Arc<DiscoveryView>>) -> Self {
+    pub(crate) fn for_worker(node: &Arc<Node>, discovery: watch::Receiver<Arc<DiscoveryView>>) -> Self {
         Self(Arc::new(Sources { node: Arc::downgrade(node), discovery, control: None }))
     }
 
@@ -77,18 +77,18 @@ impl NodeMetrics {
     pub async fn read(&self) -> Vec<MetricFamily> {
         let Sources { node, discovery, control } = &*self.0;
         let Some(node) = node.upgrade() else { return Vec::new() };
-        let mut told = Families::new(control.is_some());
-        each_node::tell_node(&mut told, &node, self.is_ready(&node));
-        each_node::tell_work(&mut told, &node.worker.counts().await);
-        each_node::tell_links(&mut told, &node, &discovery.borrow().clone());
+        let mut families = Families::new(control.is_some());
+        common::collect_node(&mut families, &node, self.is_ready(&node));
+        common::collect_worker(&mut families, &node.worker.counts().await);
+        common::collect_links(&mut families, &node, &discovery.borrow().clone());
         if let Some(handles) = control {
-            control_node::tell_calls(&mut told, &handles.service.counts().await);
-            control_node::tell_cluster(&mut told, handles, &node.boot.node).await;
-            control_node::tell_jobs(&mut told, handles, &node.boot.node).await;
-            control_node::tell_topics(&mut told, &handles.topics.status_with(0).await);
-            control_node::tell_data(&mut told, &handles.data.0.kept.read());
+            control_node::collect_calls(&mut families, &handles.service.counts().await);
+            control_node::collect_cluster(&mut families, handles, &node.boot.node).await;
+            control_node::collect_jobs(&mut families, handles, &node.boot.node).await;
+            control_node::collect_topics(&mut families, &handles.topics.status_with(0).await);
+            control_node::collect_data(&mut families, &handles.data.0.stats.read());
         }
-        told.into_list()
+        families.into_list()
     }
 
     /// Like [`read`](Self::read), for a synchronous registry. Blocks the calling thread, usually for less
@@ -103,7 +103,7 @@ impl NodeMetrics {
             let _ = sender.try_send(metrics.read().await);
         }));
         drop(node);
-        families.recv_timeout(BLOCKED_MAX).unwrap_or_default()
+        families.recv_timeout(BLOCKING_READ_TIMEOUT).unwrap_or_default()
     }
 
     /// Whether the node is ready. A control node is ready once its cluster has formed and its metadata is in
@@ -117,7 +117,7 @@ impl NodeMetrics {
         let own = view.roster.entries().iter().find(|entry| entry.node == node.boot.node);
         let is_leaving =
             own.is_some_and(|own| matches!(own.state, RosterState::Draining | RosterState::Gone));
-        let knows_all = handles.metadata.knowledge().borrow().is_whole;
-        handles.formation.borrow().is_formed() && knows_all && !is_leaving
+        let is_synced = handles.metadata.sync_state().borrow().is_whole;
+        handles.formation.borrow().is_formed() && is_synced && !is_leaving
     }
 }

@@ -11,10 +11,10 @@ use super::*;
 use crate::{Config, Control, Secret, SystemEntropy, Worker, job_class, request_fn};
 
 /// The timeout for each step of a test, generous enough for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[test]
-fn names_say_what_they_count() {
+fn definitions_follow_prometheus_conventions() {
     let mut names: Vec<&str> = DEFINITIONS.iter().map(|family| family.name).collect();
     names.sort_unstable();
     assert!(names.windows(2).all(|pair| pair[0] != pair[1]), "metric names must be unique");
@@ -50,16 +50,16 @@ fn tables() -> String {
 }
 
 #[test]
-fn the_page_lists_the_names() {
+fn reference_page_lists_all_metrics() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/metrics.md");
     let page = std::fs::read_to_string(&path).unwrap();
     let (before, rest) = page.split_once(BEGIN).expect("the page has the start marker");
-    let (present, after) = rest.split_once(END).expect("the page has the end marker");
-    let wanted = tables();
+    let (actual, after) = rest.split_once(END).expect("the page has the end marker");
+    let expected = tables();
     if std::env::var_os("PHALANX_WRITE_PAGES").is_some() {
-        std::fs::write(&path, format!("{before}{BEGIN}{wanted}{END}{after}")).unwrap();
+        std::fs::write(&path, format!("{before}{BEGIN}{expected}{END}{after}")).unwrap();
     } else {
-        assert_eq!(present, wanted, "run this test with PHALANX_WRITE_PAGES=1, and review the diff");
+        assert_eq!(actual, expected, "run this test with PHALANX_WRITE_PAGES=1, and review the diff");
     }
 }
 
@@ -78,21 +78,21 @@ fn sum(families: &[MetricFamily], name: &str, labels: &[&str]) -> f64 {
 }
 
 #[tokio::test]
-async fn nodes_tell_all_names_from_the_start_and_count_each_call_once() {
+async fn nodes_export_all_families_from_the_start_and_count_each_call_once() {
     let secret = Secret::generate(&SystemEntropy::new());
     let control = Control::builder("media", &secret).id("c").listen("127.0.0.1:0").config(Config::local());
     let control = control.start().await.unwrap();
     let worker = Worker::builder("media", &secret).id("w").listen("127.0.0.1:0").config(Config::local());
     let worker = worker.peers(control.local_addr()).job::<Double>(request_fn(async |n: u64| Ok(2 * n)));
     let worker = worker.start().await.unwrap();
-    timeout(PATIENCE, worker.wait_ready()).await.unwrap().unwrap();
+    timeout(TIMEOUT, worker.wait_ready()).await.unwrap().unwrap();
 
     // Families with these labels have no series until a label value occurs.
     let later = ["name", "set", "strategy", "resource", "class", "peer"];
     for (metrics, nodes) in [(control.metrics(), 2), (worker.metrics(), 1)] {
-        let families = timeout(PATIENCE, metrics.read()).await.unwrap();
-        let told = DEFINITIONS.iter().filter(|family| nodes == 2 || family.nodes == Nodes::All);
-        assert_eq!(families.len(), told.count());
+        let families = timeout(TIMEOUT, metrics.read()).await.unwrap();
+        let expected = DEFINITIONS.iter().filter(|family| nodes == 2 || family.nodes == Nodes::All);
+        assert_eq!(families.len(), expected.count());
         let is_empty = |family: &&MetricFamily| {
             family.series.is_empty() && !family.labels.iter().any(|label| later.contains(&label.as_str()))
         };
@@ -108,7 +108,7 @@ async fn nodes_tell_all_names_from_the_start_and_count_each_call_once() {
     assert_eq!(sum(&of_control, "phalanx_links", &["quic", "worker"]), 1.0);
     assert_eq!(sum(&of_control, "phalanx_ready", &[]), 1.0);
     // Fetch over the link, as for a scraper that cannot reach the worker.
-    let of_worker = timeout(PATIENCE, control.metrics_of(worker.id())).await.unwrap().unwrap();
+    let of_worker = timeout(TIMEOUT, control.metrics_of(worker.id())).await.unwrap().unwrap();
     assert_eq!(sum(&of_worker, "phalanx_handler_duration_seconds", &["double"]), 1.0);
     assert_eq!(sum(&of_worker, "phalanx_build_info", &["worker"]), 1.0);
     let own = control.metrics_of(control.id()).await.unwrap();

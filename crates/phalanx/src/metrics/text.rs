@@ -24,11 +24,11 @@ impl MetricsFormat {
     pub fn accepted(accept: &str) -> Self {
         let weight = |wanted: &str| {
             let of_type = accept.split(',').filter_map(|item| {
-                let mut parts = item.split(';').map(str::trim);
-                let is_it = parts.next()?.eq_ignore_ascii_case(wanted);
+                let mut params = item.split(';').map(str::trim);
+                let is_match = params.next()?.eq_ignore_ascii_case(wanted);
                 let weight =
-                    parts.find_map(|part| part.strip_prefix("q=")).map_or(Some(1.0), |q| q.parse().ok());
-                weight.filter(|_| is_it)
+                    params.find_map(|param| param.strip_prefix("q=")).map_or(Some(1.0), |q| q.parse().ok());
+                weight.filter(|_| is_match)
             });
             of_type.fold(0.0_f64, f64::max)
         };
@@ -62,7 +62,7 @@ impl MetricsFormat {
     fn write_family(self, text: &mut String, family: &MetricFamily) -> fmt::Result {
         let MetricFamily { name, kind, help, .. } = family;
         // In OpenMetrics, a counter family's name omits the `_total` suffix of its series.
-        let of_family = match self {
+        let family_name = match self {
             Self::OpenMetrics => name.strip_suffix("_total").unwrap_or(name),
             Self::Prometheus => name,
         };
@@ -71,8 +71,8 @@ impl MetricsFormat {
             MetricKind::Gauge => "gauge",
             MetricKind::Histogram => "histogram",
         };
-        writeln!(text, "# HELP {of_family} {}", Escaped(help))?;
-        writeln!(text, "# TYPE {of_family} {kind}")?;
+        writeln!(text, "# HELP {family_name} {}", Escaped(help))?;
+        writeln!(text, "# TYPE {family_name} {kind}")?;
         family.series.iter().try_for_each(|series| write_series(text, family, series))
     }
 }
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn both_forms_say_the_same() {
+    fn both_formats_render_the_same_series() {
         let plain = MetricsFormat::Prometheus.write(&families());
         let expected = r#"# HELP a_total Says it.
 # TYPE a_total counter
@@ -169,7 +169,7 @@ c_count 3
     }
 
     #[test]
-    fn a_reader_gets_the_form_that_it_wants() {
+    fn accept_header_selects_the_format() {
         let prometheus =
             "application/openmetrics-text;version=1.0.0;q=0.6,text/plain;version=0.0.4;q=0.3,*/*;q=0.2";
         for (accept, format) in [

@@ -14,38 +14,38 @@ use phalanx_transport::{CloseReason, DialError};
 use tokio::sync::{SetOnce, watch};
 use tokio::time::{sleep, sleep_until};
 
-use super::discovery::Found;
+use super::connectivity::{ConnectivityReporter, Dials};
+use super::dial_target::DialTarget;
+use super::discovery::DiscoveryResults;
 use super::mesh::{DiscoveryView, dial};
 use super::node::Node;
-use super::place::Place;
-use super::unreached::{Dials, Unreached};
 use crate::error::ConnectError;
 use crate::runtime::environment::Environment;
 use crate::runtime::store::Store;
+use crate::runtime::store_writer::StoreWriter;
 use crate::runtime::stored;
-use crate::runtime::storing::Storing;
 
 /// How often a worker without an owner updates its report of why it has none.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The maximum number of sockets that are dialled for one address.
 const SOCKETS_PER_ADDRESS_MAX: usize = 8;
 
 /// Returns the dial target of an address if its host is an IP address.
-pub(crate) fn place(address: &Address) -> Option<Place> {
-    address.socket_addr().map(|socket| Place { socket, transport: address.transport() })
+pub(crate) fn ip_target(address: &Address) -> Option<DialTarget> {
+    address.socket_addr().map(|socket| DialTarget { socket, transport: address.transport() })
 }
 
 /// Resolves an address to its dial targets. Returns none if the name does not resolve.
-pub(crate) async fn places(address: &Address, resolver: &dyn Resolver) -> Vec<Place> {
-    let place = |ip| {
+pub(crate) async fn resolve_targets(address: &Address, resolver: &dyn Resolver) -> Vec<DialTarget> {
+    let dial_target = |ip| {
         let socket = SocketAddr::new(ip, address.port());
-        Place { socket, transport: address.transport() }
+        DialTarget { socket, transport: address.transport() }
     };
     match address.host() {
-        Host::Ip(ip) => vec![place(*ip)],
+        Host::Ip(ip) => vec![dial_target(*ip)],
         Host::Name(name) => match resolver.resolve(name).await {
-            Ok(found) => found.into_iter().take(SOCKETS_PER_ADDRESS_MAX).map(place).collect(),
+            Ok(discovered) => discovered.into_iter().take(SOCKETS_PER_ADDRESS_MAX).map(dial_target).collect(),
             Err(error) => {
                 tracing::warn!(%address, %error, "cannot resolve an address");
                 Vec::new()
@@ -56,9 +56,9 @@ pub(crate) async fn places(address: &Address, resolver: &dyn Resolver) -> Vec<Pl
 
 /// Logs a failed dial. It is a warning only if the peer refused for an unexpected reason and `is_new` is set,
 /// meaning that this was not reported before.
-pub(crate) fn log_failure(place: Place, error: &DialError, is_news: bool) {
+pub(crate) fn log_failure(dial_target: DialTarget, error: &DialError, is_new: bool) {
     match error {
-        _ if !is_news => tracing::debug!(%place, %error, "a dial failed"),
+        _ if !is_new => tracing::debug!(%dial_target, %error, "a dial failed"),
         DialError::Unreachable { .. }
         | DialError::TimedOut
         | DialError::Closed
@@ -66,9 +66,9 @@ pub(crate) fn log_failure(place: Place, error: &DialError, is_news: bool) {
         | DialError::Busy
         | DialError::Lost(_)
         | DialError::Refused(CloseReason::Duplicate | CloseReason::Shutdown | CloseReason::Dropped) => {
-            tracing::debug!(%place, %error, "a dial failed");
+            tracing::debug!(%dial_target, %error, "a dial failed");
         }
-        _ => tracing::warn!(%place, %error, "a dial was refused"),
+        _ => tracing::warn!(%dial_target, %error, "a dial was refused"),
     }
 }
 
@@ -79,27 +79,27 @@ pub(crate) async fn connect(
     address: &Address,
 ) -> Result<NodeId, ConnectError> {
     let mut last = ConnectError::Unresolved { address: address.clone() };
-    for place in places(address, resolver).await {
-        match dial(node.clone(), place, &SetOnce::new()).await {
+    for dial_target in resolve_targets(address, resolver).await {
+        match dial(node.clone(), dial_target, &SetOnce::new()).await {
             (_, Ok(peer)) => return Ok(peer),
-            (_, Err(error)) => last = ConnectError::Dial { socket: place.socket, error },
+            (_, Err(error)) => last = ConnectError::Dial { socket: dial_target.socket, error },
         }
     }
     Err(last)
 }
 
 /// Dials one target. Sets `answered` as soon as a node responds, and clears it if the dial then fails.
-async fn dial_heard(
+async fn dial_with_progress(
     node: Arc<Node>,
-    place: Place,
+    dial_target: DialTarget,
     answered: &watch::Sender<bool>,
 ) -> Result<NodeId, DialError> {
-    let heard = SetOnce::new();
-    let mut dialling = pin!(dial(node, place, &heard));
+    let responded = SetOnce::new();
+    let mut dialling = pin!(dial(node, dial_target, &responded));
     let (_, outcome) = tokio::select! {
         biased;
         ended = &mut dialling => ended,
-        _ = heard.wait() => {
+        _ = responded.wait() => {
             answered.send_replace(true);
             dialling.await
         }
@@ -114,23 +114,23 @@ async fn dial_heard(
 pub(crate) struct WorkerDial {
     node: Arc<SetOnce<Weak<Node>>>,
     resolver: Arc<dyn Resolver>,
-    storing: Storing,
+    storing: StoreWriter,
     /// The encoded last owner, as it is stored or queued to be stored.
-    kept: Mutex<Option<Vec<u8>>>,
+    stored_owner: Mutex<Option<Vec<u8>>>,
     dials: Dials,
 }
 
 impl WorkerDial {
     /// Creates a dialler with the last owner from the store. A damaged or unreadable record is ignored,
     /// because the worker can find another owner.
-    pub(crate) fn new(environment: &Environment, storing: Storing) -> Arc<Self> {
-        let kept = Mutex::new(environment.store.read(stored::OWNER).ok().flatten());
+    pub(crate) fn new(environment: &Environment, storing: StoreWriter) -> Arc<Self> {
+        let stored_owner = Mutex::new(environment.store.read(stored::OWNER).ok().flatten());
         let (node, resolver, dials) = (Arc::default(), environment.resolver.clone(), Dials::default());
-        Arc::new(Self { node, resolver, storing, kept, dials })
+        Arc::new(Self { node, resolver, storing, stored_owner, dials })
     }
 
-    fn kept(&self) -> MutexGuard<'_, Option<Vec<u8>>> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+    fn stored_owner(&self) -> MutexGuard<'_, Option<Vec<u8>>> {
+        self.stored_owner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns a handle to the results of the worker's dials.
@@ -151,14 +151,14 @@ impl Dial for WorkerDial {
         Box::pin(async move {
             // The first dial may start before the node is fully built.
             let Some(node) = node.wait().await.upgrade() else { return Dialled::Failed };
-            if let Some(until) = node.namesakes.rests_until() {
+            if let Some(until) = node.name_conflicts.backoff_until() {
                 sleep_until(until).await;
             }
             let mut outcome = Dialled::Failed;
             for address in &target.addresses {
-                for place in places(address, resolver.as_ref()).await {
-                    let dialled = dial_heard(node.clone(), place, &answered).await;
-                    dials.note(place, dialled.as_ref());
+                for dial_target in resolve_targets(address, resolver.as_ref()).await {
+                    let dialled = dial_with_progress(node.clone(), dial_target, &answered).await;
+                    dials.note(dial_target, dialled.as_ref());
                     match dialled {
                         Ok(peer) if target.node.as_ref().is_none_or(|node| *node == peer) => {
                             return Dialled::Reached;
@@ -171,7 +171,7 @@ impl Dial for WorkerDial {
                         }
                         Err(error) => {
                             // If no control node is reached, one warning covers all failed dials.
-                            log_failure(place, &error, false);
+                            log_failure(dial_target, &error, false);
                             if error == DialError::Busy {
                                 outcome = Dialled::Busy;
                             }
@@ -184,14 +184,14 @@ impl Dial for WorkerDial {
     }
 
     fn last_owner(&self) -> Option<Standby> {
-        postcard::from_bytes(self.kept().as_ref()?).ok()
+        postcard::from_bytes(self.stored_owner().as_ref()?).ok()
     }
 
     fn keep_owner(&self, owner: &Standby) {
         let Ok(bytes) = postcard::to_stdvec(owner) else { return };
         // Do not rewrite the record if the owner is unchanged.
-        if self.kept().replace(bytes.clone()).as_ref() != Some(&bytes) {
-            self.storing.keep(stored::OWNER, bytes);
+        if self.stored_owner().replace(bytes.clone()).as_ref() != Some(&bytes) {
+            self.storing.put(stored::OWNER, bytes);
         }
     }
 }
@@ -199,55 +199,55 @@ impl Dial for WorkerDial {
 /// Supplies a worker with the addresses of control nodes: those from discovery, and those stored before the
 /// last restart.
 pub(crate) struct WorkerPeers {
-    found: Found,
+    discovered: DiscoveryResults,
     /// Whether the worker has an owner. Discovery runs less often while it has one.
     connected: watch::Sender<bool>,
     store: Arc<dyn Store>,
-    storing: Storing,
+    storing: StoreWriter,
     dials: Dials,
-    unreached: Unreached,
+    connectivity: ConnectivityReporter,
     /// The state of discovery, for status output.
     view: watch::Sender<Arc<DiscoveryView>>,
 }
 
 impl WorkerPeers {
     pub(crate) fn new(
-        found: Found,
+        discovered: DiscoveryResults,
         connected: watch::Sender<bool>,
         environment: &Environment,
-        storing: Storing,
+        storing: StoreWriter,
         dials: Dials,
-        unreached: Unreached,
+        connectivity: ConnectivityReporter,
     ) -> Self {
         let (store, view) = (environment.store.clone(), watch::Sender::default());
-        Self { found, connected, store, storing, dials, unreached, view }
+        Self { discovered, connected, store, storing, dials, connectivity, view }
     }
 
     pub(crate) fn view(&self) -> watch::Receiver<Arc<DiscoveryView>> {
         self.view.subscribe()
     }
 
-    fn tell(&self) {
-        let strategies = self.found.views().to_vec();
-        let view = DiscoveryView { strategies, sockets: self.dials.sockets(self.found.places()) };
-        self.view.send_if_modified(|told| {
-            let changes = **told != view;
+    fn publish_view(&self) {
+        let strategies = self.discovered.views().to_vec();
+        let view = DiscoveryView { strategies, sockets: self.dials.sockets(self.discovered.targets()) };
+        self.view.send_if_modified(|current| {
+            let changes = **current != view;
             if changes {
-                *told = Arc::new(view);
+                *current = Arc::new(view);
             }
             changes
         });
     }
 
     /// Updates the report of why the worker has no owner, or clears it if the worker is connected.
-    fn look(&mut self, is_connected: bool) {
+    fn report_connectivity(&mut self, is_connected: bool) {
         if is_connected {
             self.dials.clear();
-            return self.unreached.reached();
+            return self.connectivity.reached();
         }
-        let mut reasons = self.dials.reasons(self.found.places());
-        reasons.why.extend(self.found.failures());
-        self.unreached.look(&reasons);
+        let mut reasons = self.dials.reasons(self.discovered.targets());
+        reasons.why.extend(self.discovered.failures());
+        self.connectivity.report(&reasons);
     }
 
     /// Passes discovered addresses to `worker` until it stops, and persists them.
@@ -256,21 +256,21 @@ impl WorkerPeers {
         let mut stored = self.stored();
         worker.discovered(stored.iter().cloned().collect()).await;
         loop {
-            self.tell();
+            self.publish_view();
             tokio::select! {
                 biased;
-                Some(is_news) = self.found.next() => {
-                    if !is_news {
+                Some(is_new) = self.discovered.next() => {
+                    if !is_new {
                         continue;
                     }
-                    let found: Vec<Address> = self.found.places().iter().copied().map(Address::from).collect();
-                    let newest = AddressList::new(found.iter().take(AddressList::LENGTH_MAX).cloned());
-                    worker.discovered(found).await;
+                    let addresses: Vec<Address> = self.discovered.targets().iter().copied().map(Address::from).collect();
+                    let newest = AddressList::new(addresses.iter().take(AddressList::LENGTH_MAX).cloned());
+                    worker.discovered(addresses).await;
                     if let Ok(newest) = newest
                         && !newest.is_empty()
                         && newest != stored
                     {
-                        self.storing.keep(stored::PEERS, newest.to_string());
+                        self.storing.put(stored::PEERS, newest.to_string());
                         stored = newest;
                     }
                 }
@@ -279,11 +279,11 @@ impl WorkerPeers {
                         return;
                     }
                     let connected = view.borrow_and_update().owner.is_some();
-                    if self.connected.send_if_modified(|told| std::mem::replace(told, connected) != connected) {
-                        self.look(connected);
+                    if self.connected.send_if_modified(|current| std::mem::replace(current, connected) != connected) {
+                        self.report_connectivity(connected);
                     }
                 }
-                () = sleep(LOOK_INTERVAL), if !*self.connected.borrow() => self.look(false),
+                () = sleep(REPORT_INTERVAL), if !*self.connected.borrow() => self.report_connectivity(false),
             }
         }
     }
@@ -299,12 +299,12 @@ impl WorkerPeers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runtime::notice::NoticeBoard;
+    use crate::runtime::notice::NoticeRegistry;
     use crate::runtime::spawn::NodeSpawn;
     use crate::{Config, Control, Secret, SystemEntropy, Worker};
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_worker_finds_its_owner_behind_an_address_that_leads_to_another_control_node() {
+    async fn worker_tries_the_next_address_if_one_leads_to_another_control_node() {
         let secret = Secret::generate(&SystemEntropy::new());
         let control = async |name| {
             let builder = Control::builder("elsewhere", &secret).id(name).listen("127.0.0.1:0");
@@ -316,7 +316,8 @@ mod tests {
 
         let environment = Environment::real().unwrap();
         let spawn = Arc::new(NodeSpawn::new(environment.spawn.clone()));
-        let dial = WorkerDial::new(&environment, Storing::new(&environment, spawn, NoticeBoard::default()));
+        let dial =
+            WorkerDial::new(&environment, StoreWriter::new(&environment, spawn, NoticeRegistry::default()));
         dial.set_node(&worker.node.0);
         let addresses = [&other, &owner].map(|control| Address::from(control.local_addr())).to_vec();
         let target = Target { node: Some(owner.id().clone()), addresses };
@@ -328,10 +329,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_next_process_of_a_worker_knows_its_owner() {
+    async fn last_owner_survives_a_restart() {
         let environment = Environment::real().unwrap();
         let spawn = Arc::new(NodeSpawn::new(environment.spawn.clone()));
-        let storing = Storing::new(&environment, spawn.clone(), NoticeBoard::default());
+        let storing = StoreWriter::new(&environment, spawn.clone(), NoticeRegistry::default());
         let dial = WorkerDial::new(&environment, storing.clone());
         assert_eq!(dial.last_owner(), None);
         let address: Address = "127.0.0.1:7000".parse().unwrap();

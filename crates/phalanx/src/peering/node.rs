@@ -15,40 +15,40 @@ use phalanx_transport::{CloseReason, Endpoint, Link, LinkLost, Peer};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use super::former_secrets::SECRET_RETIRED;
 use super::operator::Operators;
 use super::operator_counts::OperatorCounts;
+use super::retired_secrets::SECRET_RETIRED;
 use crate::link::carrier::{carrier, link_id, stream};
 use crate::link::gossip::Gossip;
 use crate::link::links::SharedLinks;
-use crate::link::namesakes::Namesakes;
+use crate::link::name_conflicts::NameConflicts;
 use crate::link::news::News;
-use crate::runtime::ending::Part;
 use crate::runtime::meter::Meter;
-use crate::runtime::notice::NoticeBoard;
+use crate::runtime::notice::NoticeRegistry;
+use crate::runtime::shutdown::ShutdownStage;
 use crate::runtime::spawn::NodeSpawn;
+use crate::runtime::store_writer::StoreWriter;
 use crate::runtime::stored;
-use crate::runtime::storing::Storing;
+use crate::shared::certificates::CertificateRegistry;
 use crate::shared::locations::Locations;
 use crate::shared::metadata::MetadataHandle;
-use crate::shared::passports::KnownPassports;
 use crate::topics::Topics;
 
 /// How long a node's tasks may take to stop when it shuts down.
 pub(crate) const SHUTDOWN_GRACE: Duration = Duration::from_secs(10);
 
 /// How long shutdown waits for peers to receive pending data before it closes the links.
-const FLUSH_MAX: Duration = Duration::from_secs(2);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The timeout for the first frame of a worker's stream, which states the stream's purpose.
-const OPENED_WITHIN: Duration = Duration::from_secs(5);
+const OPENING_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The delay before the link to this node's local worker is re-established.
-const OWN_LINK_PAUSE: Duration = Duration::from_secs(1);
+const LOCAL_RELINK_DELAY: Duration = Duration::from_secs(1);
 
 /// How long a lost worker with an implausible generation is remembered. It may be a healthy worker with a
 /// wrong clock, so its callers must be able to wait for it as for any other: 8 s by default.
-const MADE_UP_KEPT: Duration = Duration::from_secs(10);
+const IMPLAUSIBLE_BOOT_TTL: Duration = Duration::from_secs(10);
 
 /// The components that only a control node has.
 pub(crate) struct ControlSide {
@@ -60,7 +60,7 @@ pub(crate) struct ControlSide {
     pub(crate) metadata: MetadataHandle,
     pub(crate) locations: Arc<Locations>,
     pub(crate) topics: Topics,
-    pub(crate) passports: Arc<KnownPassports>,
+    pub(crate) certificates: Arc<CertificateRegistry>,
 }
 
 /// A worker whose link was cut, with its last address.
@@ -75,11 +75,11 @@ pub(crate) struct Node {
     pub(crate) worker: WorkerService,
     pub(crate) control: Option<ControlSide>,
     pub(crate) links: SharedLinks,
-    pub(crate) namesakes: Namesakes,
+    pub(crate) name_conflicts: NameConflicts,
     pub(crate) news: News,
     pub(crate) spawn: Arc<NodeSpawn>,
-    pub(crate) notices: NoticeBoard,
-    pub(crate) storing: Storing,
+    pub(crate) notices: NoticeRegistry,
+    pub(crate) storing: StoreWriter,
     pub(crate) operator_counts: Arc<OperatorCounts>,
 }
 
@@ -93,12 +93,12 @@ impl Node {
 
     pub(crate) fn serve_operator(&self, link: Link) {
         match &self.control {
-            Some(control) => match control.passports.admit(&link) {
-                Ok(held) => {
+            Some(control) => match control.certificates.admit(&link) {
+                Ok(registration) => {
                     let serving = control.operators.clone().serve(link);
                     self.spawn.spawn(Box::pin(async move {
                         serving.await;
-                        drop(held);
+                        drop(registration);
                     }));
                 }
                 Err(why) => tracing::warn!(peer = %link.peer().boot, why, "refused an operator"),
@@ -114,11 +114,11 @@ impl Node {
         let peer = link.peer().clone();
         tracing::debug!(peer = %peer.boot, role = %peer.role, "a link is up");
         let carrier = carrier(link.clone());
-        if !self.links.tell_of(&link, self.tell_up(&link, &carrier)).await {
+        if !self.links.notify_if_current(&link, self.notify_link_up(&link, &carrier)).await {
             tracing::debug!(peer = %peer.boot, "a newer link replaced this one before it was in use");
             return link.close(CloseReason::Duplicate);
         }
-        self.watch_entrance(&link);
+        self.confirm_admission(&link);
         let lost = self.serve(&link, &carrier).await;
         tracing::debug!(peer = %peer.boot, %lost, "a link is lost");
         self.links.counts().note_lost(&lost);
@@ -129,10 +129,10 @@ impl Node {
         self.news.link_lost(carrier.id());
         if let Some(control) = &self.control {
             control.service.link_ended(&peer.boot.node, carrier.id(), link_end(&lost)).await;
-            if !self.links.lock().is_believed(peer.boot.generation, peer.role) {
+            if !self.links.lock().is_plausible(peer.boot.generation, peer.role) {
                 let (service, worker) = (control.service.clone(), peer.boot.node.clone());
                 self.spawn.spawn(Box::pin(async move {
-                    sleep(MADE_UP_KEPT).await;
+                    sleep(IMPLAUSIBLE_BOOT_TTL).await;
                     // Otherwise the implausible generation would lock out every other boot of the worker. A
                     // worker that has reconnected is not affected.
                     service.forget(&worker).await;
@@ -166,7 +166,7 @@ impl Node {
         }
     }
 
-    async fn tell_up(&self, link: &Link, carrier: &Arc<dyn Carrier>) {
+    async fn notify_link_up(&self, link: &Link, carrier: &Arc<dyn Carrier>) {
         let is_control = link.peer().role == Role::Control;
         if is_control {
             self.worker.link_up(carrier.clone()).await;
@@ -190,9 +190,9 @@ impl Node {
                     Ok((lane, sender, receiver)) => {
                         let (node, link, carrier) = (self.clone(), link.clone(), carrier.clone());
                         let stream = stream(sender, receiver);
-                        let held = link.clone();
-                        let work = async move { node.take_stream(&link, &carrier, lane, stream).await };
-                        self.spawn.spawn_for_peer(Box::pin(work), move || end_after_panic(&held));
+                        let to_close = link.clone();
+                        let work = async move { node.dispatch_stream(&link, &carrier, lane, stream).await };
+                        self.spawn.spawn_for_peer(Box::pin(work), move || end_after_panic(&to_close));
                     }
                     Err(lost) => return lost,
                 },
@@ -208,10 +208,10 @@ impl Node {
         }
     }
 
-    async fn take_stream(&self, link: &Link, carrier: &Arc<dyn Carrier>, lane: Lane, stream: Stream) {
+    async fn dispatch_stream(&self, link: &Link, carrier: &Arc<dyn Carrier>, lane: Lane, stream: Stream) {
         let control = self.control.as_ref();
         if let Some(control) = control.filter(|_| link.peer().role == Role::Worker && lane == Lane::Event) {
-            return self.take_topics(link, control, stream).await;
+            return self.serve_topics_stream(link, control, stream).await;
         }
         let service = control.map(|control| &control.service);
         match (accept(carrier, lane, stream, &self.worker, service, self.spawn.as_ref()).await, control) {
@@ -232,8 +232,8 @@ impl Node {
 
     /// Serves a worker's topics stream. Closes the link if the stream is of another kind, which a worker must
     /// not open on this lane.
-    async fn take_topics(&self, link: &Link, control: &ControlSide, mut stream: Stream) {
-        let opening = timeout(OPENED_WITHIN, stream.source.next()).await;
+    async fn serve_topics_stream(&self, link: &Link, control: &ControlSide, mut stream: Stream) {
+        let opening = timeout(OPENING_TIMEOUT, stream.source.next()).await;
         if let Ok(Ok(Some(frame))) = opening
             && Opening::from_frame(&frame) == Ok(Opening::Topics)
         {
@@ -260,7 +260,7 @@ impl Node {
                 return;
             }
             tracing::warn!(%lost, "lost the link to this node's local worker; reconnecting");
-            sleep(OWN_LINK_PAUSE).await;
+            sleep(LOCAL_RELINK_DELAY).await;
             self.worker.link_lost(link_id(&worker_end)).await;
             if let Some(control) = &self.control {
                 control.service.link_lost(&self.boot.node, link_id(&control_end), false).await;
@@ -301,8 +301,8 @@ impl Node {
         );
         let node = self.clone();
         self.spawn.spawn(Box::pin(async move {
-            node.storing.keep(stored::GENERATION, known.as_u64().to_le_bytes().to_vec());
-            node.storing.attempted().await;
+            node.storing.put(stored::GENERATION, known.as_u64().to_le_bytes().to_vec());
+            node.storing.wait_idle().await;
             node.end();
         }));
     }
@@ -324,13 +324,13 @@ impl Node {
     /// Closes every link once its peer has received all pending data, and stops all of the node's background
     /// tasks.
     pub(crate) async fn stop(&self) {
-        if !self.endpoint.close_flushed(CloseReason::Shutdown, FLUSH_MAX).await {
+        if !self.endpoint.close_flushed(CloseReason::Shutdown, FLUSH_TIMEOUT).await {
             tracing::debug!("some peers did not receive all pending data before the links closed");
         }
         let me = &self.boot.node;
-        Part::Links.ends(me, self.endpoint.wait_idle()).await;
-        Part::Store.ends(me, self.storing.finish()).await;
-        Part::Work.ends(me, self.spawn.stop()).await;
+        ShutdownStage::Links.run(me, self.endpoint.wait_idle()).await;
+        ShutdownStage::Store.run(me, self.storing.finish()).await;
+        ShutdownStage::Work.run(me, self.spawn.stop()).await;
     }
 }
 

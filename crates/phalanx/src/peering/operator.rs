@@ -14,18 +14,18 @@ use phalanx_base::{Address, Boot, Generation, Host, Lane, NodeId, Role};
 use phalanx_jobs::wire::Frame;
 use phalanx_jobs::{CarrierLost, FrameSink, Stream};
 use phalanx_transport::{
-    AdmitAll, CloseReason, Credential, Endpoint, EndpointConfig, FrameCaps, FrameReceiver, FrameSender, Link,
-    LinkLost, LocalNode, Login, Passport, Secret, StreamError,
+    AdmitAll, Certificate, CloseReason, Credential, Endpoint, EndpointConfig, FrameCaps, FrameReceiver,
+    FrameSender, Link, LinkLost, LocalNode, Login, Secret, StreamError,
 };
 use tokio::sync::{Mutex, SetOnce, mpsc};
 
-use super::dial::places;
-use super::former_secrets::SECRET_RETIRED;
-use super::operator_questions::{OperatorQuestion, QUESTIONS_WAITING_MAX, Questions};
+use super::dial::resolve_targets;
+use super::operator_requests::{OperatorQuestion, OperatorRequestHandler, REQUESTS_WAITING_MAX};
+use super::retired_secrets::SECRET_RETIRED;
 use crate::error::{ConnectError, StartError};
 use crate::link::carrier;
 use crate::runtime::environment::Environment;
-use crate::shared::passports::PASSPORT_VOID;
+use crate::shared::certificates::CERTIFICATE_INVALID;
 
 /// The capacity of the queue of operator streams that wait to be accepted.
 const STREAMS_WAITING_MAX: usize = 16;
@@ -58,7 +58,7 @@ impl OperatorStream {
     /// Returns the peer's certificate, or `None` if it authenticated with the cluster's secret, which grants
     /// all permissions.
     #[must_use]
-    pub fn passport(&self) -> Option<&Arc<Passport>> {
+    pub fn passport(&self) -> Option<&Arc<Certificate>> {
         self.link.passport()
     }
 
@@ -89,7 +89,7 @@ impl OperatorStream {
     pub fn into_frames(self) -> Stream {
         let Self { link, sender, receiver } = self;
         let Stream { sink, source } = carrier::stream(sender, receiver);
-        Stream { sink: Box::new(Held { sink, _link: link }), source }
+        Stream { sink: Box::new(SinkWithLink { sink, _link: link }), source }
     }
 
     /// Waits for the next message. Returns `None` once the peer has finished sending. Cancellation safe.
@@ -102,12 +102,12 @@ impl OperatorStream {
 }
 
 /// The sending half of a stream, which keeps its link open.
-struct Held {
+struct SinkWithLink {
     sink: Box<dyn FrameSink>,
     _link: Link,
 }
 
-impl FrameSink for Held {
+impl FrameSink for SinkWithLink {
     fn send<'a>(&'a mut self, frames: &'a [Frame]) -> BoxFuture<'a, Result<(), CarrierLost>> {
         self.sink.send(frames)
     }
@@ -124,9 +124,9 @@ pub struct OperatorListener(Arc<Listener>);
 
 struct Listener {
     streams: Mutex<mpsc::Receiver<OperatorStream>>,
-    questions: Mutex<mpsc::Receiver<OperatorQuestion>>,
+    requests: Mutex<mpsc::Receiver<OperatorQuestion>>,
     listens: Arc<AtomicBool>,
-    knows_passports: Arc<AtomicBool>,
+    accepts_certificates: Arc<AtomicBool>,
 }
 
 impl OperatorListener {
@@ -135,7 +135,7 @@ impl OperatorListener {
     /// that does not check would let them do anything.
     #[must_use]
     pub fn with_passports(self) -> Self {
-        self.0.knows_passports.store(true, Ordering::Relaxed);
+        self.0.accepts_certificates.store(true, Ordering::Relaxed);
         self
     }
 
@@ -147,7 +147,7 @@ impl OperatorListener {
     /// Waits for the next request from an operator that is connected to another control node. Returns `None`
     /// once the node has stopped. Cancellation safe.
     pub async fn question(&self) -> Option<OperatorQuestion> {
-        self.0.questions.lock().await.recv().await
+        self.0.requests.lock().await.recv().await
     }
 
     /// Starts admitting operators.
@@ -164,39 +164,40 @@ pub(crate) struct Operators {
     /// Whether the application has called [`Control::operators`](crate::Control::operators).
     listens: Arc<AtomicBool>,
     /// Whether the application checks the permissions in operators' certificates.
-    knows_passports: Arc<AtomicBool>,
+    accepts_certificates: Arc<AtomicBool>,
 }
 
 /// The close code for an operator that the application does not accept.
-const TAKES_NONE: u16 = 2;
+const OPERATOR_REFUSED: u16 = 2;
 
 impl Operators {
     /// Creates the operator server, its listener, and the handler of requests that other control nodes
     /// forward.
-    pub(crate) fn new() -> (Self, OperatorListener, Questions) {
+    pub(crate) fn new() -> (Self, OperatorListener, OperatorRequestHandler) {
         let (streams, receiver) = mpsc::channel(STREAMS_WAITING_MAX);
-        let (waiting, questions) = mpsc::channel(QUESTIONS_WAITING_MAX);
-        let (listens, knows_passports) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
+        let (waiting, requests) = mpsc::channel(REQUESTS_WAITING_MAX);
+        let (listens, accepts_certificates) =
+            (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
         let listener = Listener {
             streams: Mutex::new(receiver),
-            questions: Mutex::new(questions),
+            requests: Mutex::new(requests),
             listens: listens.clone(),
-            knows_passports: knows_passports.clone(),
+            accepts_certificates: accepts_certificates.clone(),
         };
-        let questions = Questions { waiting, listens: listens.clone() };
-        (Self { streams, listens, knows_passports }, OperatorListener(Arc::new(listener)), questions)
+        let requests = OperatorRequestHandler { waiting, listens: listens.clone() };
+        (Self { streams, listens, accepts_certificates }, OperatorListener(Arc::new(listener)), requests)
     }
 
     /// Queues an operator's streams for the listener until its link is lost.
     pub(crate) async fn serve(self, link: Link) {
         let refuse = |why: &str| {
             tracing::warn!(peer = %link.peer().boot, why, "refused an operator");
-            link.close(CloseReason::Application { code: TAKES_NONE, detail: why.to_owned() });
+            link.close(CloseReason::Application { code: OPERATOR_REFUSED, detail: why.to_owned() });
         };
         if !self.listens.load(Ordering::Relaxed) {
             return refuse("this application does not accept operator connections");
         }
-        if link.passport().is_some() && !self.knows_passports.load(Ordering::Relaxed) {
+        if link.passport().is_some() && !self.accepts_certificates.load(Ordering::Relaxed) {
             return refuse(
                 "this application does not accept operator certificates: use the cluster's secret",
             );
@@ -274,12 +275,12 @@ impl Operator {
         let local = LocalNode { cluster: cluster.to_owned(), boot, role: Role::Operator };
         let mut last = OperatorError::NoAddress;
         for address in addresses {
-            let found = places(address, environment.resolver.as_ref()).await;
+            let found = resolve_targets(address, environment.resolver.as_ref()).await;
             if found.is_empty() {
                 last = ConnectError::Unresolved { address: address.clone() }.into();
             }
-            for place in found {
-                let socket = place.socket;
+            for target in found {
+                let socket = target.socket;
                 let endpoint = Endpoint::bind(
                     EndpointConfig {
                         listen_tls: false,
@@ -296,7 +297,7 @@ impl Operator {
                 if let Host::Name(name) = address.host() {
                     endpoint.host_names().note(socket.ip(), name);
                 }
-                match place.dial(&endpoint, &SetOnce::new()).await {
+                match target.dial(&endpoint, &SetOnce::new()).await {
                     Ok(link) => return Ok(Self { _endpoint: Arc::new(endpoint), link }),
                     Err(error) => last = ConnectError::Dial { socket, error }.into(),
                 }
@@ -317,7 +318,7 @@ impl Operator {
     pub fn refusal(&self) -> Option<String> {
         match self.link.close_reason() {
             Some(LinkLost::ClosedByPeer(CloseReason::Application {
-                code: PASSPORT_VOID | SECRET_RETIRED,
+                code: CERTIFICATE_INVALID | SECRET_RETIRED,
                 detail,
             })) => Some(detail),
             _ => None,

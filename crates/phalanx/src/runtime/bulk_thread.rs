@@ -6,7 +6,7 @@ use std::thread;
 
 use phalanx_base::Work;
 
-use super::own_thread::OwnThread;
+use super::dedicated_thread::DedicatedThread;
 
 /// The increase of the bulk thread's nice value. When all cores are busy, it gets a third of the CPU time of
 /// other threads.
@@ -14,11 +14,11 @@ use super::own_thread::OwnThread;
 const BULK_NICENESS: i32 = 5;
 
 /// The low-priority thread for transfers. It exits soon after this is dropped.
-pub(crate) struct BulkThread(OwnThread);
+pub(crate) struct BulkThread(DedicatedThread);
 
 impl BulkThread {
     pub(crate) fn start() -> io::Result<Self> {
-        OwnThread::start("phalanx-bulk", give_way).map(Self)
+        DedicatedThread::start("phalanx-bulk", lower_priority).map(Self)
     }
 
     pub(crate) fn spawn(&self, mut work: Work) {
@@ -33,7 +33,7 @@ impl BulkThread {
 }
 
 /// Lowers the scheduling priority of the current thread.
-fn give_way() {
+fn lower_priority() {
     // Unlike POSIX, Linux has a nice value per thread.
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::process::nice(BULK_NICENESS) {

@@ -30,14 +30,14 @@ pub trait Meter: Send + Sync + 'static {
 
 /// Measures the machine that the process runs on. In a container, memory is measured against the cgroup's limit. Page cache does not
 /// count as used. A value that the operating system does not report is `None`.
-pub struct SystemMeter(Mutex<Measured>);
+pub struct SystemMeter(Mutex<MeterState>);
 
-struct Measured {
+struct MeterState {
     system: Option<System>,
     /// A path on the file system that is measured.
     directory: PathBuf,
     /// Whether a CPU sample exists. CPU usage is known only from the second measurement on.
-    knows_cpu: bool,
+    has_cpu_sample: bool,
 }
 
 impl SystemMeter {
@@ -51,10 +51,10 @@ impl SystemMeter {
     /// `df`.
     #[must_use]
     pub fn for_directory(directory: impl Into<PathBuf>) -> Self {
-        Self(Mutex::new(Measured {
+        Self(Mutex::new(MeterState {
             system: System::new().ok(),
             directory: directory.into(),
-            knows_cpu: false,
+            has_cpu_sample: false,
         }))
     }
 }
@@ -68,14 +68,14 @@ impl Default for SystemMeter {
 impl Meter for SystemMeter {
     fn measure(&self) -> Metrics {
         let mut measured = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let Measured { system, directory, knows_cpu } = &mut *measured;
+        let MeterState { system, directory, has_cpu_sample } = &mut *measured;
         let mut metrics = Metrics::default();
         if let Some(system) = system {
             system.refresh_cpu_usage();
             system.refresh_memory();
-            metrics.cpu = knows_cpu.then(|| f64::from(system.global_cpu_usage()) / 100.0);
+            metrics.cpu = has_cpu_sample.then(|| f64::from(system.global_cpu_usage()) / 100.0);
             (metrics.memory, metrics.load) = (memory(system), load(system));
-            *knows_cpu = true;
+            *has_cpu_sample = true;
         }
         metrics.disk = disk(directory);
         metrics
@@ -83,8 +83,8 @@ impl Meter for SystemMeter {
 }
 
 /// Returns `used / total`, clamped to the range 0 to 1, or `None` if `total` is not positive.
-fn share(used: f64, of: f64) -> Option<f64> {
-    (of > 0.0).then(|| (used / of).clamp(0.0, 1.0))
+fn share(used: f64, total: f64) -> Option<f64> {
+    (total > 0.0).then(|| (used / total).clamp(0.0, 1.0))
 }
 
 fn memory(system: &System) -> Option<f64> {
@@ -131,7 +131,7 @@ fn disk(directory: &Path) -> Option<f64> {
 
 /// Periodically measures resource usage and passes the smoothed values to `worker`, until the node stops.
 pub(crate) async fn report(worker: WorkerService, meter: Arc<dyn Meter>, spawn: Arc<dyn Spawn>) {
-    let mut followed = Metrics::default();
+    let mut smoothed = Metrics::default();
     loop {
         let (sender, measured) = oneshot::channel();
         let meter = meter.clone();
@@ -141,8 +141,8 @@ pub(crate) async fn report(worker: WorkerService, meter: Arc<dyn Meter>, spawn: 
         }));
         // A meter that panics is not called again.
         let Ok(metrics) = measured.await else { return };
-        followed.follow(&metrics, INTERVAL);
-        worker.set_usage(Usage::from(&followed)).await;
+        smoothed.follow(&metrics, INTERVAL);
+        worker.set_usage(Usage::from(&smoothed)).await;
         sleep(INTERVAL).await;
     }
 }
@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_machine_is_measured_and_within_its_bounds() {
+    fn measurements_of_this_machine_are_between_0_and_1() {
         let meter = SystemMeter::new();
         assert_eq!(meter.measure().cpu, None, "the first measurement has no earlier CPU sample");
         let Metrics { memory, cpu, load, disk } = meter.measure();
@@ -173,11 +173,11 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn the_disk_is_the_file_system_of_the_directory_as_df_reports_it() {
+    fn disk_usage_matches_df() {
         for directory in [std::env::temp_dir(), PathBuf::from("/dev")] {
             let df = std::process::Command::new("df").arg("-P").arg(&directory).output().unwrap();
             let table = String::from_utf8(df.stdout).unwrap();
-            let percent = table.split_whitespace().rev().find_map(|word| word.strip_suffix('%'));
+            let percent = table.split_whitespace().rev().find_map(|field| field.strip_suffix('%'));
             let Some(percent) = percent else { continue };
             let ours = SystemMeter::for_directory(&directory).measure().disk.unwrap() * 100.0;
             // `df` rounds up, and other tests write meanwhile.

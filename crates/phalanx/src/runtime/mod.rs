@@ -4,17 +4,17 @@
 //! any component can report a condition to operators with it.
 
 pub(crate) mod bulk_thread;
-pub(crate) mod ending;
+pub(crate) mod dedicated_thread;
 pub(crate) mod environment;
 pub(crate) mod meter;
 pub(crate) mod node_thread;
 pub(crate) mod notice;
-pub(crate) mod own_thread;
+pub(crate) mod shutdown;
 pub(crate) mod spawn;
 pub(crate) mod store;
+pub(crate) mod store_writer;
 pub(crate) mod stored;
 pub(crate) mod stored_drain;
-pub(crate) mod storing;
 pub(crate) mod tally;
 pub(crate) mod timer;
 pub(crate) mod user_threads;

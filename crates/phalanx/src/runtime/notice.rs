@@ -115,21 +115,21 @@ impl fmt::Display for Notice {
 
 /// A node's current notices, which any component can set or clear. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct NoticeBoard(Arc<watch::Sender<Arc<[Notice]>>>);
+pub(crate) struct NoticeRegistry(Arc<watch::Sender<Arc<[Notice]>>>);
 
-impl Default for NoticeBoard {
+impl Default for NoticeRegistry {
     fn default() -> Self {
         Self(Arc::new(watch::Sender::new(Arc::default())))
     }
 }
 
-impl NoticeBoard {
+impl NoticeRegistry {
     pub(crate) fn read(&self) -> watch::Receiver<Arc<[Notice]>> {
         self.0.subscribe()
     }
 
     /// Sets a notice, replacing any of the same variant.
-    pub(crate) fn put_up(&self, notice: Notice) {
+    pub(crate) fn set(&self, notice: Notice) {
         self.0.send_modify(|notices| {
             let kind = std::mem::discriminant(&notice);
             let others = notices.iter().filter(|other| std::mem::discriminant(*other) != kind).cloned();
@@ -146,7 +146,7 @@ impl NoticeBoard {
     }
 
     /// Removes the notices that match `is_over`, and returns whether there were any.
-    pub(crate) fn take_down(&self, is_over: impl Fn(&Notice) -> bool) -> bool {
+    pub(crate) fn clear(&self, is_over: impl Fn(&Notice) -> bool) -> bool {
         self.0.send_if_modified(|notices| {
             let left: Arc<[Notice]> = notices.iter().filter(|notice| !is_over(notice)).cloned().collect();
             let has_changed = left.len() != notices.len();

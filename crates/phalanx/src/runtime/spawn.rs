@@ -20,8 +20,8 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::bulk_thread::BulkThread;
+use super::dedicated_thread::DedicatedThread;
 use super::node_thread::NodeThread;
-use super::own_thread::OwnThread;
 
 /// A [`Spawn`] implementation that runs the framework's tasks on one thread. User code runs there too while
 /// it is quick, and otherwise on a pool with one thread per core, plus up to 32 spare threads while handlers
@@ -37,7 +37,7 @@ pub struct TokioSpawn {
     /// The thread for transfers, started on first use. `None` if it failed to start.
     bulk: OnceLock<Option<BulkThread>>,
     /// The thread for topics, started on first use. `None` if it failed to start.
-    topics: OnceLock<Option<OwnThread>>,
+    topics: OnceLock<Option<DedicatedThread>>,
 }
 
 impl TokioSpawn {
@@ -68,7 +68,7 @@ impl Spawn for TokioSpawn {
 
     fn spawn_topics(&self, work: Work) {
         let start = || {
-            let started = OwnThread::start("phalanx-topics", || ());
+            let started = DedicatedThread::start("phalanx-topics", || ());
             started.inspect_err(|error| tracing::warn!(%error, "cannot start the topics thread; using the node's thread instead")).ok()
         };
         match self.topics.get_or_init(start) {
@@ -97,7 +97,7 @@ impl Spawn for TokioSpawn {
 /// A spawner whose tasks are cancelled when the node stops.
 pub(crate) struct NodeSpawn {
     inner: Arc<dyn Spawn>,
-    life: Arc<Life>,
+    lifecycle: Arc<Lifecycle>,
 }
 
 /// How long a stopping node waits for user code. Non-blocking code ends at once; code that still blocks is
@@ -105,7 +105,7 @@ pub(crate) struct NodeSpawn {
 const BLOCKED_GRACE: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
-struct Life {
+struct Lifecycle {
     tracker: TaskTracker,
     user: TaskTracker,
     stop: CancellationToken,
@@ -117,7 +117,7 @@ struct Life {
 
 /// The origin of a task, which determines the effect of a panic.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Of {
+enum TaskKind {
     /// A framework task. Its panic shuts the node down.
     Framework,
     /// A task that handles one peer's input. Nothing else depends on it.
@@ -125,15 +125,15 @@ enum Of {
     User,
 }
 
-impl Life {
+impl Lifecycle {
     /// Records and logs the panic of a framework task.
-    fn break_down(&self, panic: &(dyn Any + Send)) {
-        let words = panic.downcast_ref::<&str>().copied().map(str::to_owned);
-        let words = words.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_default();
+    fn record_panic(&self, panic: &(dyn Any + Send)) {
+        let message = panic.downcast_ref::<&str>().copied().map(str::to_owned);
+        let message = message.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_default();
         // The first panic is the most informative.
-        if self.panicked.set(words.clone()).is_ok() && !self.is_stopping() {
+        if self.panicked.set(message.clone()).is_ok() && !self.is_stopping() {
             tracing::error!(
-                "the node is shutting down because an internal task panicked: {words}; restart it"
+                "the node is shutting down because an internal task panicked: {message}; restart it"
             );
         }
     }
@@ -152,14 +152,14 @@ impl Life {
 
 impl NodeSpawn {
     pub(crate) fn new(inner: Arc<dyn Spawn>) -> Self {
-        Self { inner, life: Arc::default() }
+        Self { inner, lifecycle: Arc::default() }
     }
 
-    fn until_stopped(&self, of: Of, work: Work) -> Work {
-        let life = self.life.clone();
-        let tracker = if of == Of::User { &self.life.user } else { &self.life.tracker };
+    fn until_stopped(&self, kind: TaskKind, work: Work) -> Work {
+        let lifecycle = self.lifecycle.clone();
+        let tracker = if kind == TaskKind::User { &self.lifecycle.user } else { &self.lifecycle.tracker };
         Box::pin(tracker.track_future(async move {
-            if life.is_stopping() {
+            if lifecycle.is_stopping() {
                 return;
             }
             let mut work = AssertUnwindSafe(work).catch_unwind();
@@ -167,11 +167,11 @@ impl NodeSpawn {
             let ended = match poll_fn(|cx| Poll::Ready(work.poll_unpin(cx))).await {
                 Poll::Ready(ended) => ended,
                 // A cancelled task counts as finished.
-                Poll::Pending => life.stop.run_until_cancelled(work).await.unwrap_or(Ok(())),
+                Poll::Pending => lifecycle.stop.run_until_cancelled(work).await.unwrap_or(Ok(())),
             };
             if let Err(panic) = ended {
-                if of == Of::Framework {
-                    life.break_down(panic.as_ref());
+                if kind == TaskKind::Framework {
+                    lifecycle.record_panic(panic.as_ref());
                 }
                 // Propagate the panic, so that the runtime ends the task and the simulator reports it.
                 resume_unwind(panic);
@@ -181,19 +181,19 @@ impl NodeSpawn {
 
     /// Resolves to the panic message when a framework task panics.
     pub(crate) fn panicked(&self) -> impl Future<Output = String> + Send + 'static {
-        let life = self.life.clone();
+        let life = self.lifecycle.clone();
         async move { life.panicked.wait().await.clone() }
     }
 
     /// Returns the panic message if a framework task has panicked.
     pub(crate) fn panic(&self) -> Option<&String> {
-        self.life.panicked.get()
+        self.lifecycle.panicked.get()
     }
 
     /// Returns a spawner for the socket's tasks. Stopping the node does not cancel them, because they must
     /// run until the last packet is sent.
-    pub(crate) fn of_socket(&self) -> Arc<dyn Spawn> {
-        Arc::new(SocketSpawn { inner: self.inner.clone(), life: self.life.clone() })
+    pub(crate) fn for_socket(&self) -> Arc<dyn Spawn> {
+        Arc::new(SocketSpawn { inner: self.inner.clone(), life: self.lifecycle.clone() })
     }
 
     /// Spawns a task that handles one peer's stream. A panic in it is a bug, but a peer could trigger it on
@@ -205,12 +205,15 @@ impl NodeSpawn {
                 resume_unwind(panic);
             }
         };
-        self.inner.spawn(self.until_stopped(Of::Peer, Box::pin(work)));
+        self.inner.spawn(self.until_stopped(TaskKind::Peer, Box::pin(work)));
     }
 
     /// Spawns user code. The returned future resolves to its output, or to `None` if it panics or the node
     /// stops first.
-    pub(crate) fn spawn_for<F>(&self, code: F) -> impl Future<Output = Option<F::Output>> + Send + use<F>
+    pub(crate) fn spawn_with_output<F>(
+        &self,
+        code: F,
+    ) -> impl Future<Output = Option<F::Output>> + Send + use<F>
     where
         F: Future<Output: Send + 'static> + Send + 'static,
     {
@@ -225,21 +228,21 @@ impl NodeSpawn {
     /// Spawns a write to the node's store. Shutdown waits for it, so that the store is free for the next
     /// start.
     pub(crate) fn spawn_write(&self, work: impl FnOnce() + Send + 'static) {
-        let under_way = self.life.tracker.token();
+        let in_flight = self.lifecycle.tracker.token();
         self.inner.spawn_brief(Box::new(move || {
             work();
-            drop(under_way);
+            drop(in_flight);
         }));
     }
 
     /// Cancels all tasks and waits for them to end. User code that blocks for longer than [`BLOCKED_GRACE`]
     /// is left running.
     pub(crate) async fn stop(&self) {
-        self.life.stop();
-        self.life.tracker.wait().await;
-        if timeout(BLOCKED_GRACE, self.life.user.wait()).await.is_err() {
+        self.lifecycle.stop();
+        self.lifecycle.tracker.wait().await;
+        if timeout(BLOCKED_GRACE, self.lifecycle.user.wait()).await.is_err() {
             tracing::warn!(
-                left = self.life.user.len(),
+                left = self.lifecycle.user.len(),
                 "handlers or other user code are blocking their threads; stopping the node without \
                  waiting for them"
             );
@@ -248,35 +251,35 @@ impl NodeSpawn {
 
     /// Cancels all tasks without waiting for them to end.
     pub(crate) fn stop_soon(&self) {
-        self.life.stop();
+        self.lifecycle.stop();
     }
 
     /// Returns whether the node has been asked to stop.
     pub(crate) fn is_stopping(&self) -> bool {
-        self.life.is_stopping()
+        self.lifecycle.is_stopping()
     }
 
     /// Resolves when the node is asked to stop.
     pub(crate) fn stopped(&self) -> impl Future<Output = ()> + Send + 'static {
-        self.life.stop.clone().cancelled_owned()
+        self.lifecycle.stop.clone().cancelled_owned()
     }
 }
 
 impl Spawn for NodeSpawn {
     fn spawn(&self, work: Work) {
-        self.inner.spawn(self.until_stopped(Of::Framework, work));
+        self.inner.spawn(self.until_stopped(TaskKind::Framework, work));
     }
 
     fn spawn_bulk(&self, work: Work) {
-        self.inner.spawn_bulk(self.until_stopped(Of::Framework, work));
+        self.inner.spawn_bulk(self.until_stopped(TaskKind::Framework, work));
     }
 
     fn spawn_topics(&self, work: Work) {
-        self.inner.spawn_topics(self.until_stopped(Of::Framework, work));
+        self.inner.spawn_topics(self.until_stopped(TaskKind::Framework, work));
     }
 
     fn spawn_user(&self, work: Work) {
-        self.inner.spawn_user(self.until_stopped(Of::User, work));
+        self.inner.spawn_user(self.until_stopped(TaskKind::User, work));
     }
 
     fn spawn_blocking(&self, work: Box<dyn FnOnce() + Send>) {
@@ -284,10 +287,10 @@ impl Spawn for NodeSpawn {
     }
 
     fn spawn_brief(&self, work: Box<dyn FnOnce() + Send>) {
-        let life = self.life.clone();
+        let life = self.lifecycle.clone();
         self.inner.spawn_brief(Box::new(move || {
             if let Err(panic) = catch_unwind(AssertUnwindSafe(work)) {
-                life.break_down(panic.as_ref());
+                life.record_panic(panic.as_ref());
                 resume_unwind(panic);
             }
         }));
@@ -301,15 +304,15 @@ impl Spawn for NodeSpawn {
 /// A spawner for the tasks of a node's socket. It records their panics but never cancels them.
 struct SocketSpawn {
     inner: Arc<dyn Spawn>,
-    life: Arc<Life>,
+    life: Arc<Lifecycle>,
 }
 
 impl SocketSpawn {
-    fn watched(&self, work: Work) -> Work {
+    fn record_panics(&self, work: Work) -> Work {
         let life = self.life.clone();
         Box::pin(async move {
             if let Err(panic) = AssertUnwindSafe(work).catch_unwind().await {
-                life.break_down(panic.as_ref());
+                life.record_panic(panic.as_ref());
                 resume_unwind(panic);
             }
         })
@@ -318,15 +321,15 @@ impl SocketSpawn {
 
 impl Spawn for SocketSpawn {
     fn spawn(&self, work: Work) {
-        self.inner.spawn(self.watched(work));
+        self.inner.spawn(self.record_panics(work));
     }
 
     fn spawn_bulk(&self, work: Work) {
-        self.inner.spawn_bulk(self.watched(work));
+        self.inner.spawn_bulk(self.record_panics(work));
     }
 
     fn spawn_topics(&self, work: Work) {
-        self.inner.spawn_topics(self.watched(work));
+        self.inner.spawn_topics(self.record_panics(work));
     }
 
     fn spawn_user(&self, work: Work) {
@@ -348,50 +351,50 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(30);
+    const TIMEOUT: Duration = Duration::from_secs(30);
 
     #[tokio::test]
-    async fn a_node_stops_without_a_handler_that_blocks_for_ever() {
+    async fn node_stops_despite_blocked_handler() {
         let spawn = NodeSpawn::new(Arc::new(TokioSpawn::new().unwrap()));
         let (_never, blocked) = mpsc::sync_channel::<()>(0);
         let (begin, begun) = oneshot::channel();
-        drop(spawn.spawn_for(async move {
+        drop(spawn.spawn_with_output(async move {
             begin.send(()).unwrap();
             blocked.recv()
         }));
         begun.await.unwrap();
-        timeout(PATIENCE, spawn.stop()).await.unwrap();
+        timeout(TIMEOUT, spawn.stop()).await.unwrap();
     }
 
     #[tokio::test]
-    async fn a_part_of_the_framework_that_panics_is_noticed_and_the_users_is_not() {
+    async fn only_framework_panics_are_recorded() {
         let spawn = NodeSpawn::new(Arc::new(TokioSpawn::new().unwrap()));
         assert_eq!(
-            timeout(PATIENCE, spawn.spawn_for(async { panic!("user panic") })).await.unwrap(),
+            timeout(TIMEOUT, spawn.spawn_with_output(async { panic!("user panic") })).await.unwrap(),
             None::<()>
         );
-        let (tell, told) = oneshot::channel();
-        spawn.spawn_for_peer(Box::pin(async { panic!("peer panic") }), move || tell.send(()).unwrap());
-        timeout(PATIENCE, told).await.unwrap().unwrap();
+        let (sender, receiver) = oneshot::channel();
+        spawn.spawn_for_peer(Box::pin(async { panic!("peer panic") }), move || sender.send(()).unwrap());
+        timeout(TIMEOUT, receiver).await.unwrap().unwrap();
         assert_eq!(spawn.panic(), None);
         spawn.spawn(Box::pin(async {
             tokio::task::yield_now().await;
             panic!("framework {}", "panic");
         }));
-        assert_eq!(timeout(PATIENCE, spawn.panicked()).await.unwrap(), "framework panic");
+        assert_eq!(timeout(TIMEOUT, spawn.panicked()).await.unwrap(), "framework panic");
         for start in [
-            |spawn: &NodeSpawn| spawn.of_socket().spawn(Box::pin(async { panic!("socket panic") })),
+            |spawn: &NodeSpawn| spawn.for_socket().spawn(Box::pin(async { panic!("socket panic") })),
             |spawn: &NodeSpawn| spawn.spawn_brief(Box::new(|| panic!("disk panic"))),
         ] {
             let spawn = NodeSpawn::new(Arc::new(TokioSpawn::new().unwrap()));
             start(&spawn);
-            assert_ne!(timeout(PATIENCE, spawn.panicked()).await.unwrap(), "");
+            assert_ne!(timeout(TIMEOUT, spawn.panicked()).await.unwrap(), "");
         }
     }
 
     /// Blocks more threads than tokio's blocking pool has.
     #[tokio::test]
-    async fn what_the_user_blocks_holds_up_no_write() {
+    async fn blocked_user_code_does_not_delay_store_writes() {
         let spawn = NodeSpawn::new(Arc::new(TokioSpawn::new().unwrap()));
         let (release, blocked) = mpsc::sync_channel::<()>(0);
         let blocked = Arc::new(std::sync::Mutex::new(blocked));
@@ -401,7 +404,7 @@ mod tests {
         }
         let (written, is_written) = oneshot::channel();
         spawn.spawn_write(move || written.send(()).unwrap());
-        timeout(PATIENCE, is_written).await.unwrap().unwrap();
+        timeout(TIMEOUT, is_written).await.unwrap().unwrap();
         drop(release);
     }
 }

@@ -7,14 +7,14 @@ use phalanx_base::NodeId;
 use phalanx_jobs::DrainStore;
 
 use super::store::{Store, StoreError};
+use super::store_writer::StoreWriter;
 use super::stored;
-use super::storing::Storing;
 
 /// The first byte of the stored value. An empty value means that the node is not drained.
 const FORMAT: u8 = 1;
 
 pub(crate) struct StoredDrain {
-    storing: Storing,
+    storing: StoreWriter,
     /// The format byte and the node's name. A machine cloned from a drained one has a different name, so it
     /// is not drained.
     value: Vec<u8>,
@@ -22,7 +22,7 @@ pub(crate) struct StoredDrain {
 }
 
 impl StoredDrain {
-    pub(crate) fn load(store: &dyn Store, storing: Storing, node: &NodeId) -> Result<Self, StoreError> {
+    pub(crate) fn load(store: &dyn Store, storing: StoreWriter, node: &NodeId) -> Result<Self, StoreError> {
         let value = [&[FORMAT], node.as_str().as_bytes()].concat();
         let is_drained = store.read(stored::DRAIN)?.is_some_and(|stored| stored == value);
         Ok(Self { storing, value, is_drained: is_drained.into() })
@@ -37,8 +37,8 @@ impl DrainStore for StoredDrain {
     fn set(&self) -> BoxFuture<'_, bool> {
         Box::pin(async {
             self.is_drained.store(true, Ordering::Relaxed);
-            self.storing.keep(stored::DRAIN, self.value.clone());
-            self.storing.attempted().await;
+            self.storing.put(stored::DRAIN, self.value.clone());
+            self.storing.wait_idle().await;
             let is_stored = !self.storing.is_behind(stored::DRAIN);
             if !is_stored {
                 // Otherwise a retry would store a drain that was reported as refused.
@@ -51,8 +51,8 @@ impl DrainStore for StoredDrain {
     fn clear(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
             self.is_drained.store(false, Ordering::Relaxed);
-            self.storing.keep(stored::DRAIN, Vec::new());
-            self.storing.attempted().await;
+            self.storing.put(stored::DRAIN, Vec::new());
+            self.storing.wait_idle().await;
         })
     }
 }

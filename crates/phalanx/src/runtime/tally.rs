@@ -9,16 +9,16 @@ pub(crate) struct Tally(Mutex<BTreeMap<&'static str, u64>>);
 
 impl Tally {
     /// Creates counters for `labels` at zero, so that the first increment shows up as a change.
-    pub(crate) fn new(words: &[&'static str]) -> Self {
-        Self(Mutex::new(words.iter().map(|word| (*word, 0)).collect()))
+    pub(crate) fn new(labels: &[&'static str]) -> Self {
+        Self(Mutex::new(labels.iter().map(|label| (*label, 0)).collect()))
     }
 
     fn counts(&self) -> MutexGuard<'_, BTreeMap<&'static str, u64>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn note(&self, word: &'static str) {
-        *self.counts().entry(word).or_default() += 1;
+    pub(crate) fn increment(&self, label: &'static str) {
+        *self.counts().entry(label).or_default() += 1;
     }
 
     pub(crate) fn read(&self) -> BTreeMap<&'static str, u64> {

@@ -23,7 +23,7 @@ impl Alarm {
     }
 
     /// Sleeps until `at`, or forever if it is `None`. May wake up early. Cancellation safe.
-    pub(crate) async fn rings(&mut self, at: Option<Instant>) {
+    pub(crate) async fn wait(&mut self, at: Option<Instant>) {
         let Some(at) = at else { return std::future::pending().await };
         // One early wake-up is cheaper than resetting the timer every time.
         if self.0.is_elapsed() || at < self.0.deadline() {
@@ -40,20 +40,20 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn an_alarm_rings_never_too_late_and_once_too_early_at_most() {
+    async fn alarm_is_never_late_and_early_at_most_once() {
         let (mut alarm, start) = (Alarm::new(), Instant::now());
         for (set, wanted) in [(3, 3), (9, 5), (6, 9), (30, 20)] {
             let at = |seconds| Some(start + Duration::from_secs(seconds));
             // Set the deadline without waiting for it.
-            let _ = timeout(Duration::ZERO, alarm.rings(at(set))).await;
-            let mut rings = 0;
+            let _ = timeout(Duration::ZERO, alarm.wait(at(set))).await;
+            let mut wakeups = 0;
             while Some(Instant::now()) < at(wanted) {
-                alarm.rings(at(wanted)).await;
-                rings += 1;
+                alarm.wait(at(wanted)).await;
+                wakeups += 1;
             }
             let late = Instant::now() - start - Duration::from_secs(wanted);
-            assert!(late < Duration::from_millis(5) && rings <= 2, "{wanted}: {late:?}, {rings}");
+            assert!(late < Duration::from_millis(5) && wakeups <= 2, "{wanted}: {late:?}, {wakeups}");
         }
-        assert!(timeout(Duration::from_secs(60), alarm.rings(None)).await.is_err());
+        assert!(timeout(Duration::from_secs(60), alarm.wait(None)).await.is_err());
     }
 }

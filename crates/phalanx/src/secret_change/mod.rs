@@ -38,13 +38,13 @@ impl Node {
             return Err(SecretChangeError::OtherCluster);
         }
         credential.replace(to);
-        self.notices.take_down(|notice| matches!(notice, Notice::SecretsUnread { .. }));
+        self.notices.clear(|notice| matches!(notice, Notice::SecretsUnread { .. }));
         Ok(())
     }
 
     fn note_unread_secrets(&self, log: &EventLog, reason: String) {
         let since_unix_ms = log.unix_ms();
-        self.notices.put_up(Notice::SecretsUnread { since_unix_ms, reason });
+        self.notices.set(Notice::SecretsUnread { since_unix_ms, reason });
     }
 }
 

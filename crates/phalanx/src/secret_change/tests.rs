@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use phalanx_base::NodeId;
-use phalanx_transport::{Login, PassportKey, Secret, Secrets, SystemEntropy};
+use phalanx_transport::{CertificateKey, Login, Secret, Secrets, SystemEntropy};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
@@ -14,19 +14,19 @@ use super::*;
 use crate::{AnyError, Config, Topic, job_class, request_fn};
 
 /// A timeout that is long enough for any step on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const NAMES: [&str; 3] = ["c1", "c2", "c3"];
 const HEAT: Topic<u32> = Topic::json("plant/+/heat");
 
 job_class! { struct Doubling = "doubling", version 1 { request: u64 => u64, error: AnyError } }
 
-async fn until(what: &str, is_so: impl Fn() -> bool) {
-    let waits = async {
-        while !is_so() {
+async fn until(what: &str, condition: impl Fn() -> bool) {
+    let polling = async {
+        while !condition() {
             sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(PATIENCE, waits).await.expect(what);
+    timeout(TIMEOUT, polling).await.expect(what);
 }
 
 async fn control(name: &str, secrets: &Secrets, listen: &str, peers: &[SocketAddr]) -> Control {
@@ -41,7 +41,7 @@ async fn controls(secrets: &Secrets) -> Vec<Control> {
         all.push(control(name, secrets, "127.0.0.1:0", &peers).await);
     }
     for control in &all {
-        timeout(PATIENCE, control.wait_ready()).await.unwrap().unwrap();
+        timeout(TIMEOUT, control.wait_ready()).await.unwrap().unwrap();
     }
     all
 }
@@ -55,7 +55,7 @@ async fn worker(name: &str, secrets: &Secrets, peers: &[Control]) -> Worker {
         Ok(2 * number)
     });
     let worker = builder.peers(peers).config(Config::local()).job::<Doubling>(doubles).start().await.unwrap();
-    timeout(PATIENCE, worker.wait_ready()).await.unwrap().unwrap();
+    timeout(TIMEOUT, worker.wait_ready()).await.unwrap().unwrap();
     worker
 }
 
@@ -73,13 +73,13 @@ impl Calls {
             controls.iter().flat_map(|control| workers.iter().map(move |worker| (control, worker.id())));
         let call = |(control, worker): (&Control, &NodeId)| {
             let (stop, answered) = (stop.clone(), answered.clone());
-            let (handle, way) = (control.worker(worker), format!("{} calls {worker}", control.id()));
+            let (handle, route) = (control.worker(worker), format!("{} calls {worker}", control.id()));
             tokio::spawn(async move {
                 let mut number = 0;
                 while !stop.load(Ordering::Relaxed) {
                     number += 1;
                     let outcome = handle.request::<Doubling>(number).await;
-                    assert_eq!(outcome.ok(), Some(2 * number), "{way}");
+                    assert_eq!(outcome.ok(), Some(2 * number), "{route}");
                     answered.fetch_add(1, Ordering::Relaxed);
                 }
             })
@@ -89,7 +89,7 @@ impl Calls {
     }
 
     /// Waits for another 20 responses per caller, on average.
-    async fn go_on(&self) {
+    async fn wait_for_progress(&self) {
         let before = self.answered.load(Ordering::Relaxed);
         let enough = before + 20 * self.tasks.len() as u64;
         until("the calls should make progress", || self.answered.load(Ordering::Relaxed) >= enough).await;
@@ -104,53 +104,53 @@ impl Calls {
     }
 }
 
-fn is_linked_by_present(controls: &[Control]) -> bool {
-    let is_whole = |control: &Control| {
+fn links_use_current_secret(controls: &[Control]) -> bool {
+    let is_fully_linked = |control: &Control| {
         let others = control.node.links.lock().iter().filter(|link| !link.is_closed()).count();
         control.node.endpoint.links_of_former_secrets().is_empty() && others >= controls.len() - 1
     };
-    controls.iter().all(is_whole)
+    controls.iter().all(is_fully_linked)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_changes_its_secret_and_no_call_fails() {
+async fn no_call_fails_during_secret_rotation() {
     let old = Secrets::from(Secret::random());
     let controls = controls(&old).await;
     let workers = [worker("w1", &old, &controls).await, worker("w2", &old, &controls).await];
     let calls = Calls::begin(&controls, &workers);
-    calls.go_on().await;
+    calls.wait_for_progress().await;
     let both = old.with_new(Secret::random()).unwrap();
     for control in &controls {
         control.change_secrets(&both).unwrap();
         assert_eq!(control.secrets(), 2);
-        calls.go_on().await;
+        calls.wait_for_progress().await;
     }
     for worker in &workers {
         worker.change_credential(both.worker_credentials()).unwrap();
-        calls.go_on().await;
+        calls.wait_for_progress().await;
     }
     let new = both.without_older();
     for control in &controls {
         control.change_secrets(&new).unwrap();
-        calls.go_on().await;
+        calls.wait_for_progress().await;
     }
-    until("the links should reconnect", || is_linked_by_present(&controls)).await;
-    calls.go_on().await;
+    until("the links should reconnect", || links_use_current_secret(&controls)).await;
+    calls.wait_for_progress().await;
     calls.end().await;
     let ids: Vec<_> = controls.iter().map(Control::cluster_id).collect();
     assert!(ids.iter().all(|id| *id == ids[0]) && controls.iter().all(|control| control.secrets() == 1));
 }
 
 /// Asserts that a message published on `from` reaches a subscriber on `to`.
-async fn hears(from: &Control, to: &Control, value: u32) {
+async fn assert_delivered(from: &Control, to: &Control, value: u32) {
     let mut heat = to.topics().subscribe(&HEAT).await.unwrap();
     from.topics().publish("plant/7/heat", &HEAT, &value).await.unwrap();
-    let message = timeout(PATIENCE, heat.next()).await.expect("the message should arrive").unwrap();
+    let message = timeout(TIMEOUT, heat.next()).await.expect("the message should arrive").unwrap();
     assert_eq!(message.value().unwrap(), value, "{} to {}", from.id(), to.id());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_that_start_in_the_middle_belong_to_the_cluster() {
+async fn nodes_started_during_rotation_join_the_cluster() {
     let old = Secrets::from(Secret::random());
     let both = old.with_new(Secret::random()).unwrap();
     let first = control("c1", &old, "127.0.0.1:0", &[]).await;
@@ -159,10 +159,10 @@ async fn nodes_that_start_in_the_middle_belong_to_the_cluster() {
     // version.
     let third = control("c3", &both, "127.0.0.1:0", &[first.local_addr()]).await;
     for control in [&first, &second, &third] {
-        timeout(PATIENCE, control.wait_ready()).await.unwrap().unwrap();
+        timeout(TIMEOUT, control.wait_ready()).await.unwrap().unwrap();
     }
-    hears(&first, &second, 1).await;
-    hears(&third, &first, 2).await;
+    assert_delivered(&first, &second, 1).await;
+    assert_delivered(&third, &first, 2).await;
     let password = first.topics().mqtt_password("board");
     assert_ne!(
         second.topics().mqtt_password("board"),
@@ -176,16 +176,16 @@ async fn nodes_that_start_in_the_middle_belong_to_the_cluster() {
     }
     third.shutdown().await;
     let third = control("c3", &new, "127.0.0.1:0", &[second.local_addr()]).await;
-    timeout(PATIENCE, third.wait_ready()).await.unwrap().unwrap();
-    hears(&first, &third, 3).await;
-    hears(&third, &second, 4).await;
+    timeout(TIMEOUT, third.wait_ready()).await.unwrap().unwrap();
+    assert_delivered(&first, &third, 3).await;
+    assert_delivered(&third, &second, 4).await;
     assert_eq!([third.cluster_id(), second.cluster_id()], [first.cluster_id(); 2]);
     let passwords = [&first, &second, &third].map(|control| control.topics().mqtt_password("board"));
     assert!(passwords.iter().all(|made| *made == passwords[0] && *made != password));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn secrets_that_would_part_a_node_from_its_cluster_are_refused() {
+async fn secrets_that_would_disconnect_the_node_are_rejected() {
     let old = Secrets::from(Secret::random());
     let both = old.with_new(Secret::random()).unwrap();
     let control = control("c1", &old, "127.0.0.1:0", &[]).await;
@@ -208,31 +208,32 @@ async fn secrets_that_would_part_a_node_from_its_cluster_are_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_worker_with_a_passport_gets_one_by_the_new_secret_and_stays() {
+async fn worker_certificate_is_reissued_under_the_new_secret() {
     let old = Secrets::from(Secret::random());
     let controls = controls(&old).await;
-    let (name, key) = (NodeId::new("camera-7").unwrap(), PassportKey::generate(&SystemEntropy::new()));
-    let passports = controls[0].passports();
-    let signed = passports.invite_worker(&name, key.public(), PATIENCE).unwrap();
+    let (name, key) = (NodeId::new("camera-7").unwrap(), CertificateKey::generate(&SystemEntropy::new()));
+    let certificates = controls[0].certificates();
+    let signed = certificates.invite_worker(&name, key.public(), TIMEOUT).unwrap();
     let addresses =
         controls.iter().map(|control| control.local_addr().to_string().parse().unwrap()).collect();
-    let login = Login::new("changing", passports.control_public(), signed, key, addresses).unwrap();
+    let login = Login::new("changing", certificates.control_public(), signed, key, addresses).unwrap();
     let doubles = request_fn(async |number: u64| Ok(2 * number));
     let builder = Worker::invited(&login).listen("127.0.0.1:0").config(Config::local());
     let worker = [builder.job::<Doubling>(doubles).start().await.unwrap()];
-    timeout(PATIENCE, worker[0].wait_ready()).await.unwrap().unwrap();
+    timeout(TIMEOUT, worker[0].wait_ready()).await.unwrap().unwrap();
     let calls = Calls::begin(&controls, &worker);
     let both = old.with_new(Secret::random()).unwrap();
     for control in &controls {
         control.change_secrets(&both).unwrap();
     }
-    let knows = || worker[0].node.endpoint.credential().present_public() == passports.control_public();
-    until("the worker should get a certificate from the new secret", knows).await;
-    calls.go_on().await;
+    let has_new_key =
+        || worker[0].node.endpoint.credential().present_public() == certificates.control_public();
+    until("the worker should get a certificate from the new secret", has_new_key).await;
+    calls.wait_for_progress().await;
     for control in &controls {
         control.change_secrets(both.without_older()).unwrap();
     }
-    until("the links should reconnect", || is_linked_by_present(&controls)).await;
-    calls.go_on().await;
+    until("the links should reconnect", || links_use_current_secret(&controls)).await;
+    calls.wait_for_progress().await;
     calls.end().await;
 }

@@ -12,32 +12,32 @@ use phalanx_placement::Placement;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep};
 
-use super::formation::{Formation, Forming};
+use super::failover_mode::{FailoverMode, compute};
+use super::formation::{Formation, FormationTracker};
 use super::owners::PlacedOwners;
-use super::standing_in::{StandingIn, compute};
 use crate::link::gossip::Gossip;
 use crate::runtime::store::{Store, StoreError};
+use crate::runtime::store_writer::StoreWriter;
 use crate::runtime::stored;
-use crate::runtime::storing::Storing;
 use crate::runtime::timer::until;
 
 /// How long after formation a node waits for the other control nodes to become active before it takes
 /// ownership of workers anyway.
-const SHARES_DEADLINE: Duration = Duration::from_secs(10);
+const ACTIVATION_DEADLINE: Duration = Duration::from_secs(10);
 
 /// How long after formation a node stops waiting for control nodes that are not alive. This keeps restarts
 /// quick when the cluster has fewer control nodes than were originally expected.
-const SHARES_PAUSE: Duration = Duration::from_secs(2);
+const ACTIVATION_GRACE: Duration = Duration::from_secs(2);
 
 /// The minimum interval between writes of the roster: recent enough for a restart, without loading the disk.
-const STORE_PAUSE: Duration = Duration::from_secs(1);
+const STORE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A snapshot of which control node owns each worker, as one control node sees it. Cheap to clone.
 #[derive(Clone)]
 pub struct Ownership(Arc<PlacedOwners>);
 
 impl Ownership {
-    pub(crate) fn nobody(view: &ClusterView) -> Self {
+    pub(crate) fn empty(view: &ClusterView) -> Self {
         Self(Arc::new(PlacedOwners::new(Placement::default(), view)))
     }
 
@@ -78,8 +78,8 @@ pub(crate) async fn follow_owners(
     gossip: Gossip,
 ) {
     let mut formed_at = None;
-    let mut shared = false;
-    let (mut standing_in, mut by_heirs) = (StandingIn::new(gossip), false);
+    let mut may_own = false;
+    let (mut failover_mode, mut use_first_standbys) = (FailoverMode::new(gossip), false);
     let mut placement = Placement::default();
     loop {
         let seen = view.borrow_and_update().clone();
@@ -87,18 +87,19 @@ pub(crate) async fn follow_owners(
         let formed = formation.borrow_and_update().is_formed();
         let since =
             if formed { formed_at.get_or_insert_with(Instant::now).elapsed() } else { Duration::ZERO };
-        let are_there = since >= SHARES_PAUSE && active >= to_come(&seen).max(1);
-        shared |= formed && (active >= expected_controls || are_there || since >= SHARES_DEADLINE);
-        let next_look =
-            if since < SHARES_PAUSE { SHARES_PAUSE } else { SHARES_DEADLINE }.saturating_sub(since);
-        let agreed = standing_in.by_heirs(&seen);
-        let has_changed = agreed.is_some_and(|agreed| std::mem::replace(&mut by_heirs, agreed) != agreed);
-        if shared && (has_changed || seen.roster.version() != placement.version()) {
+        let live_are_active = since >= ACTIVATION_GRACE && active >= joining_or_active(&seen).max(1);
+        may_own |= formed && (active >= expected_controls || live_are_active || since >= ACTIVATION_DEADLINE);
+        let next_check = if since < ACTIVATION_GRACE { ACTIVATION_GRACE } else { ACTIVATION_DEADLINE }
+            .saturating_sub(since);
+        let agreed = failover_mode.use_first_standbys(&seen);
+        let has_changed =
+            agreed.is_some_and(|agreed| std::mem::replace(&mut use_first_standbys, agreed) != agreed);
+        if may_own && (has_changed || seen.roster.version() != placement.version()) {
             let (sender, computed) = oneshot::channel();
             let roster = seen.roster.clone();
             #[cfg(phalanx_planted)]
             let roster = counted_twice(roster, &seen.local.node);
-            spawn.spawn_brief(Box::new(move || drop(sender.send(compute(&roster, by_heirs)))));
+            spawn.spawn_brief(Box::new(move || drop(sender.send(compute(&roster, use_first_standbys)))));
             match computed.await {
                 Ok(new) => placement = new,
                 Err(_) => return,
@@ -114,17 +115,17 @@ pub(crate) async fn follow_owners(
             },
             // Formation does not change once the cluster has formed.
             Ok(()) = formation.changed(), if !formed => {}
-            () = sleep(next_look), if formed && !shared => {}
-            () = sleep(SHARES_PAUSE), if agreed.is_none() => {}
+            () = sleep(next_check), if formed && !may_own => {}
+            () = sleep(ACTIVATION_GRACE), if agreed.is_none() => {}
         }
     }
 }
 
 /// Returns the number of live control nodes that are active or joining. Nodes do not wait for other expected
 /// control nodes beyond these.
-fn to_come(view: &ClusterView) -> usize {
-    let comes = |state| matches!(state, RosterState::Joining | RosterState::Active);
-    view.roster.entries().iter().filter(|entry| comes(entry.state) && view.is_alive(&entry.node)).count()
+fn joining_or_active(view: &ClusterView) -> usize {
+    let is_counted = |state| matches!(state, RosterState::Joining | RosterState::Active);
+    view.roster.entries().iter().filter(|entry| is_counted(entry.state) && view.is_alive(&entry.node)).count()
 }
 
 /// Returns the boots of the cluster's control nodes, and the names of those that are alive. Nodes that have
@@ -161,15 +162,15 @@ pub(crate) fn stored_roster(store: &dyn Store) -> Result<RosterSnapshot, StoreEr
 }
 
 /// Persists the roster whenever it changes, so that the members find each other after a full cluster restart.
-pub(crate) async fn keep_roster(mut view: watch::Receiver<Arc<ClusterView>>, storing: Storing) {
+pub(crate) async fn persist_roster(mut view: watch::Receiver<Arc<ClusterView>>, store_writer: StoreWriter) {
     let mut kept = RosterSnapshot::default();
     loop {
         let snapshot = view.borrow_and_update().snapshot.clone();
         if snapshot != kept {
-            storing.keep(stored::ROSTER, snapshot.encode());
+            store_writer.put(stored::ROSTER, snapshot.encode());
             kept = snapshot;
         }
-        sleep(STORE_PAUSE).await;
+        sleep(STORE_INTERVAL).await;
         if view.changed().await.is_err() {
             return;
         }
@@ -184,18 +185,18 @@ pub(crate) fn served_before(store: &dyn Store) -> bool {
 /// Tracks the live control nodes until the cluster has formed, then activates this node so that it owns its
 /// share of workers.
 pub(crate) async fn follow_formation(
-    mut forming: Forming,
+    mut forming: FormationTracker,
     mut view: watch::Receiver<Arc<ClusterView>>,
-    told: watch::Sender<Formation>,
+    sender: watch::Sender<Formation>,
     membership: MembershipHandle,
-    storing: Storing,
+    store_writer: StoreWriter,
 ) {
     loop {
         let (alive, other_serves) = seen(&view.borrow_and_update());
         forming.handle_seen(alive, other_serves);
         forming.handle_timeout(Instant::now());
         let formation = forming.formation();
-        if told.send_replace(formation) != formation
+        if sender.send_replace(formation) != formation
             && let Formation::GaveUp { .. } = formation
         {
             tracing::warn!(%formation, "this node is not accepting workers");
@@ -213,7 +214,7 @@ pub(crate) async fn follow_formation(
     }
     // Activation fails only if membership has stopped.
     let _ = membership.activate().await;
-    storing.keep(stored::SERVED, &b"1"[..]);
+    store_writer.put(stored::SERVED, &b"1"[..]);
 }
 
 /// Returns the number of live control nodes, and whether any other live control node is active.

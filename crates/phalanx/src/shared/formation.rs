@@ -71,7 +71,7 @@ impl fmt::Display for Formation {
 
 /// The formation state machine. It has no I/O or clock of its own.
 #[derive(Debug)]
-pub(crate) struct Forming {
+pub(crate) struct FormationTracker {
     expected: usize,
     deadline: Instant,
     served_before: bool,
@@ -86,14 +86,14 @@ enum State {
     GaveUp,
 }
 
-impl Forming {
+impl FormationTracker {
     /// Creates the state machine. `served_before` is whether this node has been a member of a serving
     /// cluster.
-    pub(crate) fn new(now: Instant, expected: usize, patience: Duration, served_before: bool) -> Self {
-        let patience = if served_before { patience.min(REFORM_DEADLINE_MAX) } else { patience };
+    pub(crate) fn new(now: Instant, expected: usize, timeout: Duration, served_before: bool) -> Self {
+        let timeout = if served_before { timeout.min(REFORM_DEADLINE_MAX) } else { timeout };
         let expected = expected.max(1);
         let state = if expected == 1 { State::Formed } else { State::Waiting };
-        Self { expected, deadline: now + patience, served_before, seen: 1, state }
+        Self { expected, deadline: now + timeout, served_before, seen: 1, state }
     }
 
     /// Records the number of live control nodes, including this one, and whether another one is serving.
@@ -128,21 +128,21 @@ impl Forming {
 mod tests {
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const TIMEOUT: Duration = Duration::from_secs(60);
 
-    fn forming(expected: usize, served_before: bool) -> (Instant, Forming) {
+    fn forming(expected: usize, served_before: bool) -> (Instant, FormationTracker) {
         let now = Instant::now();
-        (now, Forming::new(now, expected, PATIENCE, served_before))
+        (now, FormationTracker::new(now, expected, TIMEOUT, served_before))
     }
 
     #[tokio::test]
-    async fn it_waits_for_all_and_says_for_how_many() {
+    async fn waits_for_all_expected_nodes_and_reports_progress() {
         let (now, mut forming) = forming(3, false);
         forming.handle_seen(2, false);
-        forming.handle_timeout(now + PATIENCE / 2);
-        let told = forming.formation();
-        assert_eq!(told, Formation::Forming { seen: 2, expected: 3, deadline: now + PATIENCE });
-        assert!(told.to_string().contains("2 of 3"), "{told}");
+        forming.handle_timeout(now + TIMEOUT / 2);
+        let formation = forming.formation();
+        assert_eq!(formation, Formation::Forming { seen: 2, expected: 3, deadline: now + TIMEOUT });
+        assert!(formation.to_string().contains("2 of 3"), "{formation}");
         forming.handle_seen(3, false);
         assert!(forming.formation().is_formed());
         forming.handle_seen(1, false);
@@ -150,10 +150,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn at_the_deadline_it_gives_up_and_takes_who_comes_late() {
+    async fn gives_up_at_deadline_but_forms_if_nodes_join_later() {
         let (now, mut forming) = forming(3, false);
         forming.handle_seen(2, false);
-        forming.handle_timeout(now + PATIENCE);
+        forming.handle_timeout(now + TIMEOUT);
         assert_eq!(forming.formation(), Formation::GaveUp { seen: 2, expected: 3 });
         assert_eq!(forming.poll_timeout(), None);
         forming.handle_seen(3, false);
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_meets_a_cluster_that_serves_or_has_served_does_not_give_up() {
+    async fn node_that_joins_serving_cluster_or_served_before_does_not_give_up() {
         let (_, mut newcomer) = forming(3, false);
         newcomer.handle_seen(2, true);
         assert!(newcomer.formation().is_formed());
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_is_enough_where_none_is_expected() {
+    async fn single_node_forms_immediately() {
         assert!(forming(0, false).1.formation().is_formed());
         assert!(forming(1, false).1.formation().is_formed());
     }

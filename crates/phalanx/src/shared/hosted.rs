@@ -39,7 +39,7 @@ pub(crate) struct HostedChanges {
     known: BTreeMap<NodeId, (Generation, Fence)>,
     /// The workers to check: at most one batch, or all of them after missed notifications.
     pending: BTreeSet<NodeId>,
-    told: Vec<HostedChange>,
+    unreported: Vec<HostedChange>,
 }
 
 impl HostedChanges {
@@ -51,7 +51,7 @@ impl HostedChanges {
             has_missed: false,
             known: BTreeMap::new(),
             pending: BTreeSet::new(),
-            told: Vec::new(),
+            unreported: Vec::new(),
         }
     }
 
@@ -68,46 +68,48 @@ impl HostedChanges {
             while let Some(worker) = self.pending.first().cloned() {
                 let hosted = self.service.hosted(&worker).await;
                 self.pending.remove(&worker);
-                self.note(worker, hosted);
+                self.record(worker, hosted);
             }
-            if !self.told.is_empty() {
-                return Some(std::mem::take(&mut self.told));
+            if !self.unreported.is_empty() {
+                return Some(std::mem::take(&mut self.unreported));
             }
             match self.changes.recv().await {
-                Ok(change) => self.take(change),
+                Ok(change) => self.enqueue(change),
                 Err(RecvError::Lagged(_)) => self.has_missed = true,
                 Err(RecvError::Closed) => return None,
             }
-            self.take_what_waits();
+            self.drain_notifications();
         }
     }
 
-    fn take_what_waits(&mut self) {
+    fn drain_notifications(&mut self) {
         while self.pending.len() < BATCH_MAX {
             match self.changes.try_recv() {
-                Ok(change) => self.take(change),
+                Ok(change) => self.enqueue(change),
                 Err(TryRecvError::Lagged(_)) => self.has_missed = true,
                 Err(TryRecvError::Empty | TryRecvError::Closed) => return,
             }
         }
     }
 
-    fn take(&mut self, change: WorkerChange) {
+    fn enqueue(&mut self, change: WorkerChange) {
         if let WorkerChange::Status { worker, .. } = change {
             self.pending.insert(worker);
         }
     }
 
-    fn note(&mut self, worker: NodeId, hosted: Option<NodeSummary>) {
-        let present = hosted.as_ref().map(|summary| (summary.generation, summary.fence));
-        let before = match present {
-            Some(present) => self.known.insert(worker.clone(), present),
+    fn record(&mut self, worker: NodeId, hosted: Option<NodeSummary>) {
+        let current = hosted.as_ref().map(|summary| (summary.generation, summary.fence));
+        let before = match current {
+            Some(current) => self.known.insert(worker.clone(), current),
             None => self.known.remove(&worker),
         };
         match (before, hosted) {
-            (before, Some(summary)) if before != present => self.told.push(HostedChange::Began(summary)),
+            (before, Some(summary)) if before != current => {
+                self.unreported.push(HostedChange::Began(summary))
+            }
             (Some((generation, fence)), None) => {
-                self.told.push(HostedChange::Ended(worker, generation, fence));
+                self.unreported.push(HostedChange::Ended(worker, generation, fence));
             }
             _ => {}
         }

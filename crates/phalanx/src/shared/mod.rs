@@ -4,15 +4,15 @@
 //! Each table has a module that declares it and defines its records. `tables` collects them, and `metadata`
 //! replicates them.
 
+pub(crate) mod certificates;
 pub(crate) mod cluster;
+mod failover_mode;
 pub(crate) mod formation;
 pub(crate) mod hosted;
-pub(crate) mod knowledge;
-pub(crate) mod labelling;
+pub(crate) mod labels;
 pub(crate) mod locations;
 pub(crate) mod metadata;
 pub(crate) mod missing;
 pub(crate) mod owners;
-pub(crate) mod passports;
-mod standing_in;
+pub(crate) mod sync_state;
 pub(crate) mod tables;

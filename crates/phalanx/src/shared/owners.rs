@@ -55,7 +55,7 @@ impl PlacedOwners {
 
     /// Picks a host for a worker whose owner and standbys are all down, for example on the minority side of a
     /// network partition. Nodes that see the same live nodes pick the same host.
-    fn stand_in(&self, worker: &NodeId) -> Option<&NodeId> {
+    fn fallback_host(&self, worker: &NodeId) -> Option<&NodeId> {
         let count = self.active.len().max(1);
         self.active.get(usize::from(phalanx_placement::partition(worker).0) % count)
     }
@@ -68,7 +68,7 @@ impl PlacedOwners {
 impl Owners for PlacedOwners {
     fn acting(&self, worker: &NodeId) -> Option<Acting> {
         let owner = self.placement.owner_of(worker)?;
-        let acting = owner.acting(|node| self.is_alive(node)).or_else(|| self.stand_in(worker))?.clone();
+        let acting = owner.acting(|node| self.is_alive(node)).or_else(|| self.fallback_host(worker))?.clone();
         let standbys = std::iter::once(&owner.node)
             .chain(&owner.standbys)
             .filter(|node| **node != acting)

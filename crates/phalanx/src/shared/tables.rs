@@ -8,7 +8,7 @@ use std::sync::Arc;
 use phalanx_metadata::{Entry, Metadata, MetadataConfig, MetadataEvent, Rule, Table};
 
 /// A table's name and the rule by which its records are merged.
-pub(crate) type Declared = (&'static str, Rule);
+pub(crate) type TableSpec = (&'static str, Rule);
 
 /// Returns the built-in table with the given name.
 pub(crate) fn table(name: &'static str) -> Table {
@@ -33,7 +33,7 @@ pub(crate) struct Tables {
 
 impl Tables {
     /// Adds a table.
-    pub(crate) fn with(mut self, declared: Declared) -> Self {
+    pub(crate) fn with(mut self, declared: TableSpec) -> Self {
         let (name, rule) = declared;
         let former = self.rules.insert(table(name), rule);
         debug_assert!(former.is_none(), "duplicate table name {name}");
@@ -41,7 +41,7 @@ impl Tables {
     }
 
     /// Adds a table with a mirror.
-    pub(crate) fn with_mirror(mut self, declared: Declared, mirror: Arc<dyn Mirror>) -> Self {
+    pub(crate) fn with_mirror(mut self, declared: TableSpec, mirror: Arc<dyn Mirror>) -> Self {
         self.mirrors.insert(table(declared.0), mirror);
         self.with(declared)
     }
@@ -60,7 +60,7 @@ impl Tables {
     }
 
     /// Passes a change to the mirrors. Returns whether it may affect a table that has no mirror.
-    pub(crate) fn tell(&self, core: &Metadata, event: &MetadataEvent) -> bool {
+    pub(crate) fn notify_mirrors(&self, core: &Metadata, event: &MetadataEvent) -> bool {
         match event {
             MetadataEvent::Changed(key) => match self.mirrors.get(key.table()) {
                 Some(mirror) => {
@@ -85,7 +85,7 @@ mod tests {
     use phalanx_metadata::Key;
 
     #[test]
-    fn only_what_outlives_its_writer_is_stored() {
+    fn only_last_writer_tables_are_persisted() {
         let tables = Tables::default().with(("kept", Rule::LastWriter)).with(("lost", Rule::Greatest));
         let is_stored = |name| {
             let key = Key::new(table(name), "a").unwrap();

@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 use super::input::Input;
 
 /// The maximum number of inputs taken from the inbox at once.
-const COME_MAX: usize = 256;
+const RECEIVE_MAX: usize = 256;
 
 /// The maximum number of packets and other inputs handled per turn. A client that keeps up must receive its
 /// messages before they fill its mailbox.
@@ -16,24 +16,24 @@ const TURN_MAX: usize = 1_024;
 
 #[derive(Default)]
 pub(super) struct Batch {
-    come: Vec<Input>,
+    received: Vec<Input>,
     waiting: VecDeque<Input>,
     taken: usize,
 }
 
 impl Batch {
     pub(super) fn is_empty(&self) -> bool {
-        self.waiting.is_empty() && self.come.is_empty()
+        self.waiting.is_empty() && self.received.is_empty()
     }
 
     /// Waits for more input. Returns `false` if the inbox is closed. Cancellation safe.
     pub(super) async fn fill(&mut self, inbox: &mut mpsc::Receiver<Input>) -> bool {
-        inbox.recv_many(&mut self.come, COME_MAX).await > 0
+        inbox.recv_many(&mut self.received, RECEIVE_MAX).await > 0
     }
 
     /// Returns the next input, or `None` if there is none or the turn has reached its limit.
     pub(super) fn next(&mut self) -> Option<Input> {
-        self.waiting.extend(self.come.drain(..));
+        self.waiting.extend(self.received.drain(..));
         let input = if self.taken < TURN_MAX { self.waiting.pop_front()? } else { return None };
         self.taken += input.packets();
         Some(input)
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_turn_ends_however_many_packets_come_and_the_next_one_goes_on_there() {
+    async fn turns_are_bounded_and_preserve_order() {
         let (sender, mut inbox) = mpsc::channel(600);
         for number in 0..600 {
             let packets = (0..number % 257).map(|_| Packet::PingReq).collect();
@@ -73,9 +73,11 @@ mod tests {
             batch.begin_turn();
             let mut packets = 0;
             while let Some(input) = batch.next() {
-                let Input::Mqtt(mqtt::Input::Packets(ConnectionId(number), come)) = input else { panic!() };
+                let Input::Mqtt(mqtt::Input::Packets(ConnectionId(number), received)) = input else {
+                    panic!()
+                };
                 assert_eq!(number, expected);
-                (expected, packets) = (expected + 1, packets + come.len());
+                (expected, packets) = (expected + 1, packets + received.len());
             }
             assert!(packets < TURN_MAX + 256, "{packets}");
             assert!(batch.is_turn_over() || batch.is_empty());

@@ -11,7 +11,7 @@ use tokio::sync::{OnceCell, mpsc, watch};
 use tokio::task::unconstrained;
 
 use super::input::Input;
-use super::service::{Parts, Service};
+use super::service::{Service, ServiceContext};
 use crate::shared::formation::Formation;
 
 /// The capacity of the service's inbox: a few turns' worth of input. Publishers wait when it is full.
@@ -22,7 +22,7 @@ const INBOX_MAX: usize = 1_024;
 pub(super) struct Inbox(Arc<Shared>);
 
 struct Shared {
-    parts: Parts,
+    context: ServiceContext,
     service: OnceLock<mpsc::Sender<Input>>,
     /// The number of subscribers that applications have created.
     subscribers: AtomicU64,
@@ -37,9 +37,9 @@ struct Shared {
 pub(super) struct Stopped;
 
 impl Inbox {
-    pub(super) fn new(parts: Parts) -> Self {
+    pub(super) fn new(context: ServiceContext) -> Self {
         Self(Arc::new(Shared {
-            parts,
+            context,
             service: OnceLock::new(),
             subscribers: AtomicU64::new(0),
             connections: AtomicU64::new(0),
@@ -51,8 +51,11 @@ impl Inbox {
     fn service(&self) -> &mpsc::Sender<Input> {
         self.0.service.get_or_init(|| {
             let (sender, input) = mpsc::channel(INBOX_MAX);
-            let parts = self.0.parts.clone();
-            self.0.parts.spawn.spawn_topics(Box::pin(async move { Service::new(parts, input).run().await }));
+            let context = self.0.context.clone();
+            self.0
+                .context
+                .spawn
+                .spawn_topics(Box::pin(async move { Service::new(context, input).run().await }));
             sender
         })
     }
@@ -79,20 +82,20 @@ impl Inbox {
     }
 
     /// Waits until the cluster has formed or the node stops.
-    pub(super) async fn is_formed(&self) {
+    pub(super) async fn wait_formed(&self) {
         if let Some(formation) = self.0.formation.get() {
             let _ = formation.clone().wait_for(|formation| formation.is_formed()).await;
         }
     }
 
     /// Returns the node's components that the service uses.
-    pub(super) fn parts(&self) -> &Parts {
-        &self.0.parts
+    pub(super) fn context(&self) -> &ServiceContext {
+        &self.0.context
     }
 
     /// Sends input to the service, waiting for capacity. Cancellation safe. Bypasses tokio's cooperative
     /// budget, so that senders polled in sequence by one task are queued in that order.
-    pub(super) async fn tell(&self, input: Input) -> Result<(), Stopped> {
+    pub(super) async fn send(&self, input: Input) -> Result<(), Stopped> {
         unconstrained(self.service().send(input)).await.map_err(|_| Stopped)
     }
 
@@ -102,11 +105,11 @@ impl Inbox {
     }
 
     /// Sends input without waiting. If the inbox is full, a background task sends it.
-    pub(super) fn tell_soon(&self, input: Input) {
+    pub(super) fn send_detached(&self, input: Input) {
         if let Err(mpsc::error::TrySendError::Full(input)) = self.service().try_send(input) {
             let sender = self.service().clone();
             // The input is irrelevant if the service has stopped.
-            self.0.parts.spawn.spawn_topics(Box::pin(async move { drop(sender.send(input).await) }));
+            self.0.context.spawn.spawn_topics(Box::pin(async move { drop(sender.send(input).await) }));
         }
     }
 

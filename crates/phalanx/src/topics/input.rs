@@ -17,7 +17,7 @@ pub(super) type Done = oneshot::Sender<Result<(), TopicPublishError>>;
 
 pub(super) enum Input {
     /// Subscribes an application to a filter. `done` is notified once all live control nodes know.
-    Subscribe { who: SubscriberId, filter: Filter, queue: Arc<Queue>, done: Done },
+    Subscribe { id: SubscriberId, filter: Filter, queue: Arc<Queue>, done: Done },
     /// A subscriber has capacity for more retained messages.
     CatchUp(SubscriberId),
     /// A subscriber was dropped.
@@ -26,9 +26,9 @@ pub(super) enum Input {
     /// have it.
     Publish(Message, Option<Done>),
     /// A request from another control node. The reply is `None` if the request cannot be decoded.
-    Question(Bytes, oneshot::Sender<Option<Bytes>>),
+    PeerRequest(Bytes, oneshot::Sender<Option<Bytes>>),
     /// Like `PeerRequest`, but about shared subscriptions.
-    ShareQuestion(Bytes, oneshot::Sender<Option<Bytes>>),
+    ShareRequest(Bytes, oneshot::Sender<Option<Bytes>>),
     /// Requests a page of the retained messages that match `filter`, starting after the topic `after`.
     Retained { filter: Filter, after: Option<TopicName>, reply: oneshot::Sender<Vec<Arc<Message>>> },
     /// Requests a status report with at most `filters_max` filters.

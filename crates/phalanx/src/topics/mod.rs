@@ -5,26 +5,26 @@
 //! service fills. A `route` leads to the service, through `remote` on a worker. MQTT clients connect through
 //! `mqtt`.
 
-mod asking;
 mod batch;
 mod error;
 mod inbox;
 mod input;
-mod keeping;
+mod log_throttle;
 mod mqtt;
 mod page;
-mod publishing;
-mod questions;
+mod peer_client;
+mod peer_handler;
+mod publish;
 mod queue;
 mod readers;
 mod remote;
-mod seldom;
+mod retained_store;
+mod route;
 mod service;
 mod subscriber;
 #[cfg(test)]
 mod tests;
 mod topic;
-mod way;
 
 use bytes::Bytes;
 use phalanx_topics::{Filter, TopicError, TopicName};
@@ -36,14 +36,14 @@ use input::Input;
 pub use input::TopicsStatus;
 pub(crate) use mqtt::RULES;
 pub use mqtt::{Mqtt, MqttCertificate, MqttError, RuleChangeError, WebOrigin, WebOriginError};
-pub use publishing::PublishMessage;
-use questions::Questions;
+use peer_handler::PeerHandler;
+pub use publish::PublishMessage;
 pub use remote::WorkerTopics;
-pub(crate) use remote::{Parts as RemoteParts, Remote};
-pub(crate) use service::Parts;
+pub(crate) use remote::{Remote, WorkerContext as RemoteParts};
+use route::Route;
+pub(crate) use service::ServiceContext;
 pub use subscriber::{TopicMessage, TopicSubscriber};
 pub use topic::{Topic, TopicValueError};
-use way::Way;
 
 use crate::shared::formation::Formation;
 
@@ -59,8 +59,8 @@ const FILTERS_MAX: usize = 10_000;
 pub struct Topics(Inbox);
 
 impl Topics {
-    pub(crate) fn new(parts: Parts) -> Self {
-        Self(Inbox::new(parts))
+    pub(crate) fn new(context: ServiceContext) -> Self {
+        Self(Inbox::new(context))
     }
 
     /// Sets the source of the formation state. The node waits for the expected control nodes because they
@@ -70,14 +70,14 @@ impl Topics {
     }
 
     /// Returns the handler for other control nodes' requests about topics.
-    pub(crate) fn questions(&self) -> Questions {
-        Questions(self.0.clone())
+    pub(crate) fn peer_handler(&self) -> PeerHandler {
+        PeerHandler(self.0.clone())
     }
 
     /// Persists the retained messages before the node stops.
     pub(crate) async fn store(&self) {
         let (stored, is_stored) = oneshot::channel();
-        if self.0.is_in_use() && self.0.tell(Input::Store(stored)).await.is_ok() {
+        if self.0.is_in_use() && self.0.send(Input::Store(stored)).await.is_ok() {
             // A stopped service has nothing to persist.
             let _ = is_stored.await;
         }
@@ -86,7 +86,7 @@ impl Topics {
     /// Persists any remaining changes and stops the service. Later calls fail with `Stopped`.
     pub(crate) async fn end(&self) {
         let (ended, is_ended) = oneshot::channel();
-        if self.0.is_in_use() && self.0.tell(Input::End(ended)).await.is_ok() {
+        if self.0.is_in_use() && self.0.send(Input::End(ended)).await.is_ok() {
             let _ = is_ended.await;
         }
     }
@@ -116,7 +116,7 @@ impl Topics {
     /// # Errors
     /// Returns [`TopicSubscribeError`] if the filter is invalid or the node is stopping.
     pub async fn subscribe<T>(&self, topic: &Topic<T>) -> Result<TopicSubscriber<T>, TopicSubscribeError> {
-        Way::Here(self.0.clone()).subscribe(topic).await
+        Route::Local(self.0.clone()).subscribe(topic).await
     }
 
     /// Publishes `value` on the topic `name`, which must match `topic`'s filter. Awaiting the result sends
@@ -142,7 +142,7 @@ impl Topics {
     /// # Errors
     /// The [`TopicPublishError`] variant indicates whether subscribers may have received the message.
     pub fn publish<T>(&self, name: &str, topic: &Topic<T>, value: &T) -> PublishMessage {
-        PublishMessage::new(Way::Here(self.0.clone()), name, topic, value)
+        PublishMessage::new(Route::Local(self.0.clone()), name, topic, value)
     }
 
     /// Returns one page of this node's retained messages that match the filter `topics`, sorted by topic and
@@ -157,7 +157,7 @@ impl Topics {
     ) -> Result<Vec<TopicMessage<Bytes>>, TopicSubscribeError> {
         let (filter, after) = (filter(topics)?, after.cloned());
         let (reply, page) = oneshot::channel();
-        self.0.tell(Input::Retained { filter, after, reply }).await?;
+        self.0.send(Input::Retained { filter, after, reply }).await?;
         let decode = Topic::bytes("#").decoder();
         let messages = page.await.map_err(|_| Stopped)?.into_iter();
         Ok(messages.map(|message| TopicMessage { message, is_retained: true, missed: 0, decode }).collect())
@@ -172,8 +172,8 @@ impl Topics {
     /// Like [`status`](Self::status), but lists at most `filters_max` filters.
     pub(crate) async fn status_with(&self, filters_max: usize) -> TopicsStatus {
         let (reply, status) = oneshot::channel();
-        let question = Input::Status { filters_max, reply };
-        if self.0.is_in_use() && self.0.tell(question).await.is_ok() {
+        let request = Input::Status { filters_max, reply };
+        if self.0.is_in_use() && self.0.send(request).await.is_ok() {
             return status.await.unwrap_or_default();
         }
         TopicsStatus::default()
@@ -181,9 +181,9 @@ impl Topics {
 }
 
 fn filter(text: &str) -> Result<Filter, TopicSubscribeError> {
-    let is_own = |filter: &Filter| filter.shared().is_none();
+    let is_unshared = |filter: &Filter| filter.shared().is_none();
     let filter =
-        Filter::new(text).and_then(|filter| is_own(&filter).then_some(filter).ok_or(TopicError::Shared));
+        Filter::new(text).and_then(|filter| is_unshared(&filter).then_some(filter).ok_or(TopicError::Shared));
     filter.map_err(|error| TopicSubscribeError::Filter { given: text.to_owned(), error })
 }
 

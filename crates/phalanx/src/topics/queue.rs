@@ -15,7 +15,7 @@ const MESSAGES_MAX: usize = 16_384;
 const BYTES_MAX: usize = 16 << 20;
 
 /// A message in a subscriber's queue.
-pub(super) struct Waiting {
+pub(super) struct QueuedMessage {
     pub(super) message: Arc<Message>,
     /// Whether the message was retained before the subscription started.
     pub(super) is_retained: bool,
@@ -24,11 +24,11 @@ pub(super) struct Waiting {
 /// The result of polling a subscriber's queue.
 pub(super) enum Next {
     /// A message, and the number of messages dropped immediately before it.
-    Message(Waiting, u64),
+    Message(QueuedMessage, u64),
     /// The queue is empty, and the reader must request the messages that did not fit earlier.
-    Asks,
+    NeedsRefill,
     /// The queue is closed and empty.
-    Over,
+    Closed,
 }
 
 /// The queue between the service and one reader.
@@ -37,12 +37,12 @@ pub(super) struct Queue(Mutex<Inner>);
 
 #[derive(Default)]
 struct Inner {
-    messages: VecDeque<Waiting>,
+    messages: VecDeque<QueuedMessage>,
     bytes: usize,
     missed: u64,
     /// Whether there are more messages that the reader has not requested yet.
     has_more: bool,
-    is_over: bool,
+    is_closed: bool,
     reader: Option<Waker>,
 }
 
@@ -52,10 +52,10 @@ impl Queue {
     }
 
     /// Appends a message. Returns the number of old messages dropped to make it fit.
-    pub(super) fn push(&self, waiting: Waiting) -> u64 {
+    pub(super) fn push(&self, queued: QueuedMessage) -> u64 {
         let mut inner = self.lock();
-        inner.bytes += waiting.message.bytes();
-        inner.messages.push_back(waiting);
+        inner.bytes += queued.message.bytes();
+        inner.messages.push_back(queued);
         let mut lost = 0;
         while inner.messages.len() > MESSAGES_MAX || inner.bytes > BYTES_MAX {
             let Some(oldest) = inner.messages.pop_front() else { break };
@@ -68,13 +68,13 @@ impl Queue {
     }
 
     /// Records messages that were lost before they reached this queue.
-    pub(super) fn miss(&self, count: u64) {
+    pub(super) fn add_missed(&self, count: u64) {
         self.lock().missed += count;
     }
 
     /// Returns whether the queue accepts messages that could wait elsewhere. Half of it is reserved for those
     /// that cannot.
-    pub(super) fn has_room(&self) -> bool {
+    pub(super) fn has_capacity(&self) -> bool {
         let inner = self.lock();
         inner.messages.len() < MESSAGES_MAX / 2 && inner.bytes < BYTES_MAX / 2
     }
@@ -87,29 +87,29 @@ impl Queue {
     }
 
     /// Closes the queue. Queued messages can still be read.
-    pub(super) fn end(&self) {
+    pub(super) fn close(&self) {
         let mut inner = self.lock();
-        inner.is_over = true;
+        inner.is_closed = true;
         wake(inner);
     }
 
     /// Polls for the next message. Supports only one reader.
     pub(super) fn poll_next(&self, cx: &mut Context<'_>) -> Poll<Next> {
         let mut inner = self.lock();
-        while let Some(waiting) = inner.messages.pop_front() {
-            inner.bytes -= waiting.message.bytes();
+        while let Some(queued) = inner.messages.pop_front() {
+            inner.bytes -= queued.message.bytes();
             // Skip messages that expired while queued.
-            if waiting.message.expires_at.is_some_and(|at| at <= Instant::now().into_std()) {
+            if queued.message.expires_at.is_some_and(|at| at <= Instant::now().into_std()) {
                 continue;
             }
             let missed = std::mem::take(&mut inner.missed);
-            return Poll::Ready(Next::Message(waiting, missed));
+            return Poll::Ready(Next::Message(queued, missed));
         }
-        if inner.is_over {
-            return Poll::Ready(Next::Over);
+        if inner.is_closed {
+            return Poll::Ready(Next::Closed);
         }
         if inner.has_more {
-            return Poll::Ready(Next::Asks);
+            return Poll::Ready(Next::NeedsRefill);
         }
         inner.reader = Some(cx.waker().clone());
         Poll::Pending
@@ -131,20 +131,20 @@ mod tests {
 
     use super::*;
 
-    fn message(payload: Vec<u8>) -> Waiting {
+    fn message(payload: Vec<u8>) -> QueuedMessage {
         let message = Message::new(TopicName::new("a").unwrap(), payload);
-        Waiting { message: Arc::new(message), is_retained: false }
+        QueuedMessage { message: Arc::new(message), is_retained: false }
     }
 
     fn take(queue: &Queue) -> Option<(usize, u64)> {
         match queue.poll_next(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(Next::Message(waiting, missed)) => Some((waiting.message.payload.len(), missed)),
+            Poll::Ready(Next::Message(queued, missed)) => Some((queued.message.payload.len(), missed)),
             _ => None,
         }
     }
 
     #[test]
-    fn a_slow_reader_loses_the_oldest_and_hears_how_many() {
+    fn slow_reader_loses_oldest_messages_and_learns_the_count() {
         let queue = Queue::default();
         let lost: u64 = (0..MESSAGES_MAX + 3).map(|at| queue.push(message(vec![0; at.min(9)]))).sum();
         assert_eq!(lost, 3);
@@ -153,22 +153,22 @@ mod tests {
     }
 
     #[test]
-    fn large_messages_are_bounded_by_their_bytes() {
+    fn queue_is_bounded_by_total_size() {
         let queue = Queue::default();
         let lost: u64 = (0..20).map(|_| queue.push(message(vec![0; 1 << 20]))).sum();
         assert_eq!(lost, 5);
-        assert!(!queue.has_room());
+        assert!(!queue.has_capacity());
         assert_eq!(std::iter::from_fn(|| take(&queue)).count(), 15);
-        assert!(queue.has_room());
+        assert!(queue.has_capacity());
     }
 
     #[test]
-    fn what_waits_is_read_before_the_end() {
+    fn queued_messages_are_readable_after_close() {
         let queue = Queue::default();
         queue.push(message(vec![1]));
-        queue.end();
+        queue.close();
         assert_eq!(take(&queue), Some((1, 0)));
         let next = queue.poll_next(&mut Context::from_waker(Waker::noop()));
-        assert!(matches!(next, Poll::Ready(Next::Over)));
+        assert!(matches!(next, Poll::Ready(Next::Closed)));
     }
 }

@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 
 use phalanx_topics::{Delivery, Exchange, Filter, Message, Now, SubscriberId, TopicName};
 
-use super::queue::{Queue, Waiting};
+use super::queue::{Queue, QueuedMessage};
 
 /// The maximum number of topics tracked per subscriber to avoid duplicates while it catches up on retained
 /// messages. On further topics, a message may arrive both live and as retained.
-const HEARD_MAX: usize = 16_384;
+const SEEN_MAX: usize = 16_384;
 
 /// How long after catching up a subscriber still receives retained messages that arrive late from other
 /// nodes.
@@ -22,7 +22,7 @@ pub(super) struct Readers {
     readers: BTreeMap<SubscriberId, Reader>,
     /// The subscribers that have caught up recently, each with the time until which it receives late retained
     /// messages.
-    young: VecDeque<(Instant, SubscriberId)>,
+    recent: VecDeque<(Instant, SubscriberId)>,
     /// The number of messages that subscribers have lost because they read too slowly.
     missed: u64,
 }
@@ -31,16 +31,16 @@ struct Reader {
     filter: Filter,
     queue: Arc<Queue>,
     /// The catch-up state, kept until [`LATE_MAX`] after the reader has received all retained messages.
-    catching_up: Option<CatchingUp>,
+    catch_up: Option<CatchUp>,
     has_missed: bool,
 }
 
 /// A reader's progress through the retained messages.
 #[derive(Default)]
-struct CatchingUp {
+struct CatchUp {
     after: Option<TopicName>,
     /// The topics whose retained message the reader has already received live.
-    heard: BTreeSet<TopicName>,
+    seen: BTreeSet<TopicName>,
     /// Whether the reader has all retained messages that this node has. For a while it still receives those
     /// that arrive late from other nodes.
     is_done: bool,
@@ -49,26 +49,26 @@ struct CatchingUp {
 impl Readers {
     /// Adds a subscriber, which receives live messages from now on. It receives retained messages when it
     /// [catches up](Self::catch_up).
-    pub(super) fn add(&mut self, who: SubscriberId, filter: Filter, queue: Arc<Queue>) {
-        let catching_up = Some(CatchingUp::default());
-        self.readers.insert(who, Reader { filter, queue, catching_up, has_missed: false });
+    pub(super) fn add(&mut self, id: SubscriberId, filter: Filter, queue: Arc<Queue>) {
+        let catch_up = Some(CatchUp::default());
+        self.readers.insert(id, Reader { filter, queue, catch_up, has_missed: false });
     }
 
-    pub(super) fn remove(&mut self, who: SubscriberId) {
-        self.readers.remove(&who);
+    pub(super) fn remove(&mut self, id: SubscriberId) {
+        self.readers.remove(&id);
     }
 
     /// Queues all deliveries for their subscribers, dropping those whose subscriber is gone.
     pub(super) fn deliver(&mut self, deliveries: &mut Vec<Delivery>) {
         for Delivery { to, message, .. } in deliveries.drain(..) {
             let Some(reader) = self.readers.get_mut(&to) else { continue };
-            if let Some(catching_up) = &mut reader.catching_up
+            if let Some(catching_up) = &mut reader.catch_up
                 && message.retain
-                && catching_up.heard.len() < HEARD_MAX
+                && catching_up.seen.len() < SEEN_MAX
             {
-                catching_up.heard.insert(message.topic.clone());
+                catching_up.seen.insert(message.topic.clone());
             }
-            let missed = reader.queue.push(Waiting { message, is_retained: false });
+            let missed = reader.queue.push(QueuedMessage { message, is_retained: false });
             self.missed += missed;
             if missed > 0 && !std::mem::replace(&mut reader.has_missed, true) {
                 tracing::warn!(
@@ -80,19 +80,19 @@ impl Readers {
     }
 
     /// Queues as many retained messages for a subscriber as its queue has capacity for.
-    pub(super) fn catch_up(&mut self, now: Now, exchange: &Exchange, who: SubscriberId) {
-        let Some(reader) = self.readers.get_mut(&who) else { return };
-        let Some(catching_up) = &mut reader.catching_up else { return };
-        while !catching_up.is_done && reader.queue.has_room() {
+    pub(super) fn catch_up(&mut self, now: Now, exchange: &Exchange, id: SubscriberId) {
+        let Some(reader) = self.readers.get_mut(&id) else { return };
+        let Some(catching_up) = &mut reader.catch_up else { return };
+        while !catching_up.is_done && reader.queue.has_capacity() {
             let Some(message) = exchange.next_retained(now, &reader.filter, catching_up.after.as_ref())
             else {
                 catching_up.is_done = true;
-                self.young.push_back((now.at + LATE_MAX, who));
+                self.recent.push_back((now.at + LATE_MAX, id));
                 break;
             };
             catching_up.after = Some(message.topic.clone());
-            if !catching_up.heard.contains(&message.topic) {
-                reader.queue.push(Waiting { message, is_retained: true });
+            if !catching_up.seen.contains(&message.topic) {
+                reader.queue.push(QueuedMessage { message, is_retained: true });
             }
         }
         reader.queue.set_more(!catching_up.is_done);
@@ -100,26 +100,27 @@ impl Readers {
 
     /// Drops the catch-up state of subscribers that no longer receive late retained messages. Returns the
     /// next such deadline.
-    pub(super) fn age(&mut self, now: Now) -> Option<Instant> {
-        while let Some((_, who)) = self.young.pop_front_if(|(until, _)| *until <= now.at) {
-            if let Some(reader) = self.readers.get_mut(&who) {
-                reader.catching_up = None;
+    pub(super) fn expire(&mut self, now: Now) -> Option<Instant> {
+        while let Some((_, id)) = self.recent.pop_front_if(|(until, _)| *until <= now.at) {
+            if let Some(reader) = self.readers.get_mut(&id) {
+                reader.catch_up = None;
             }
         }
-        self.young.front().map(|(until, _)| *until)
+        self.recent.front().map(|(until, _)| *until)
     }
 
     /// Delivers a late retained message to recent subscribers, unless they have already received the topic's
     /// retained message live.
-    pub(super) fn hear_retained(&mut self, now: Now, message: &Arc<Message>) {
-        self.age(now);
-        for (_, who) in &self.young {
-            if let Some(reader) = self.readers.get_mut(who)
-                && let Some(catching_up) = &reader.catching_up
+    pub(super) fn handle_retained(&mut self, now: Now, message: &Arc<Message>) {
+        self.expire(now);
+        for (_, id) in &self.recent {
+            if let Some(reader) = self.readers.get_mut(id)
+                && let Some(catching_up) = &reader.catch_up
                 && reader.filter.matches(&message.topic)
-                && !catching_up.heard.contains(&message.topic)
+                && !catching_up.seen.contains(&message.topic)
             {
-                self.missed += reader.queue.push(Waiting { message: message.clone(), is_retained: true });
+                self.missed +=
+                    reader.queue.push(QueuedMessage { message: message.clone(), is_retained: true });
             }
         }
     }
@@ -132,6 +133,6 @@ impl Readers {
 
 impl Drop for Reader {
     fn drop(&mut self) {
-        self.queue.end();
+        self.queue.close();
     }
 }

@@ -6,16 +6,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use phalanx_topics::{Message, Properties, Qos, SubscriberId, TopicName};
 
-use super::queue::{Next, Queue, Waiting};
+use super::queue::{Next, Queue, QueuedMessage};
+use super::route::Route;
 use super::topic::{Decode, TopicValueError};
-use super::way::Way;
 
 /// A subscription that receives the messages of matching topics. See
 /// [`Topics::subscribe`](crate::Topics::subscribe). Dropping it unsubscribes.
 pub struct TopicSubscriber<T> {
-    pub(super) who: SubscriberId,
+    pub(super) id: SubscriberId,
     pub(super) queue: Arc<Queue>,
-    pub(super) way: Way,
+    pub(super) route: Route,
     pub(super) decode: Decode<T>,
 }
 
@@ -24,11 +24,11 @@ impl<T> TopicSubscriber<T> {
     pub async fn next(&mut self) -> Option<TopicMessage<T>> {
         loop {
             match poll_fn(|cx| self.queue.poll_next(cx)).await {
-                Next::Message(Waiting { message, is_retained }, missed) => {
+                Next::Message(QueuedMessage { message, is_retained }, missed) => {
                     return Some(TopicMessage { message, is_retained, missed, decode: self.decode });
                 }
-                Next::Asks => self.way.catch_up(self.who, &self.queue).await.ok()?,
-                Next::Over => return None,
+                Next::NeedsRefill => self.route.catch_up(self.id, &self.queue).await.ok()?,
+                Next::Closed => return None,
             }
         }
     }
@@ -36,7 +36,7 @@ impl<T> TopicSubscriber<T> {
 
 impl<T> Drop for TopicSubscriber<T> {
     fn drop(&mut self) {
-        self.way.unsubscribe(self.who);
+        self.route.unsubscribe(self.id);
     }
 }
 

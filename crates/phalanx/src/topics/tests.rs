@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// A timeout that is long enough for any step on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 const HEAT: Topic<f32> = Topic::json("plant/+/heat");
 const NUMBERS: Topic<u32> = Topic::postcard("numbers/#");
@@ -33,7 +33,7 @@ pub(super) async fn cluster<const COUNT: usize>() -> [Control; COUNT] {
         };
         let mut view = control.cluster();
         drop(
-            timeout(PATIENCE, view.wait_for(all_live))
+            timeout(TIMEOUT, view.wait_for(all_live))
                 .await
                 .expect("the control nodes should find each other")
                 .unwrap(),
@@ -44,13 +44,13 @@ pub(super) async fn cluster<const COUNT: usize>() -> [Control; COUNT] {
 
 /// Returns the topic and value of the next message.
 async fn next<T>(subscriber: &mut TopicSubscriber<T>) -> (String, T) {
-    let message = timeout(PATIENCE, subscriber.next()).await.expect("a message should arrive").unwrap();
+    let message = timeout(TIMEOUT, subscriber.next()).await.expect("a message should arrive").unwrap();
     assert_eq!(message.missed(), 0);
     (message.topic().to_string(), message.value().unwrap())
 }
 
 #[tokio::test]
-async fn what_one_node_publishes_comes_to_subscribers_at_all() {
+async fn message_reaches_subscribers_on_all_nodes() {
     let [first, second, third] = cluster().await;
     let (publisher, reader) = (first.topics(), second.topics());
     let mut all = reader.subscribe(&HEAT).await.unwrap();
@@ -65,21 +65,21 @@ async fn what_one_node_publishes_comes_to_subscribers_at_all() {
     for control in [&second, &third, &first] {
         let mut late = control.topics().subscribe(&HEAT).await.unwrap();
         let message =
-            timeout(PATIENCE, late.next()).await.expect("the retained message should arrive").unwrap();
+            timeout(TIMEOUT, late.next()).await.expect("the retained message should arrive").unwrap();
         assert!(message.is_retained());
         assert_eq!((message.topic().as_str(), message.value()), ("plant/7/heat", Ok(21.5)));
     }
 }
 
 #[tokio::test]
-async fn messages_come_in_order_and_none_twice() {
+async fn messages_arrive_in_order_without_duplicates() {
     let [first, second] = cluster().await;
     let mut numbers = second.topics().subscribe(&NUMBERS).await.unwrap();
     let topics = first.topics();
     for number in 0..2_000 {
         // Publish in sequence, without waiting for the other node.
         let published = topics.publish("numbers/a", &NUMBERS, &number).qos(Qos::AtMostOnce).into_future();
-        timeout(PATIENCE, published).await.unwrap().unwrap();
+        timeout(TIMEOUT, published).await.unwrap().unwrap();
     }
     for number in 0..2_000 {
         assert_eq!(next(&mut numbers).await.1, number);
@@ -89,13 +89,13 @@ async fn messages_come_in_order_and_none_twice() {
 }
 
 /// Asserts that publishing continues after `end` takes down one of two nodes with subscribers.
-async fn publishes_on_after(end: impl AsyncFnOnce(Control)) {
+async fn assert_publishing_survives(end: impl AsyncFnOnce(Control)) {
     let [stays, ends] = cluster().await;
     let mut numbers = stays.topics().subscribe(&NUMBERS).await.unwrap();
     let mut there = ends.topics().subscribe(&NUMBERS).await.unwrap();
     let publish = async |number: u32| {
         let published = stays.topics().publish("numbers", &NUMBERS, &number).into_future();
-        timeout(PATIENCE, published).await.expect("publishing should not block").unwrap();
+        timeout(TIMEOUT, published).await.expect("publishing should not block").unwrap();
     };
     publish(1).await;
     let topics = ends.topics();
@@ -103,22 +103,22 @@ async fn publishes_on_after(end: impl AsyncFnOnce(Control)) {
     publish(2).await;
     assert_eq!([next(&mut numbers).await.1, next(&mut numbers).await.1], [1, 2]);
     assert_eq!(next(&mut there).await.1, 1, "queued messages must still be readable");
-    assert!(timeout(PATIENCE, there.next()).await.unwrap().is_none());
+    assert!(timeout(TIMEOUT, there.next()).await.unwrap().is_none());
     assert_eq!(topics.subscribe(&NUMBERS).await.err(), Some(TopicSubscribeError::Stopped));
 }
 
 #[tokio::test]
-async fn a_node_that_stops_in_order_holds_up_no_publisher() {
-    publishes_on_after(async |control| control.shutdown().await).await;
+async fn graceful_stop_does_not_block_publishers() {
+    assert_publishing_survives(async |control| control.shutdown().await).await;
 }
 
 #[tokio::test]
-async fn a_node_that_is_lost_holds_up_no_publisher() {
-    publishes_on_after(async |control| drop(control)).await;
+async fn lost_node_does_not_block_publishers() {
+    assert_publishing_survives(async |control| drop(control)).await;
 }
 
 #[tokio::test]
-async fn what_is_confirmed_while_the_last_node_stops_is_there_after_its_restart() {
+async fn retained_message_confirmed_during_shutdown_survives_restart() {
     let (secret, store) = (Secret::generate(&SystemEntropy::new()), Arc::new(MemoryStore::default()));
     let start = async || {
         let environment = Environment { store: store.clone(), ..Environment::real().unwrap() };
@@ -136,7 +136,7 @@ async fn what_is_confirmed_while_the_last_node_stops_is_there_after_its_restart(
         last
     };
     let ends = async { tokio::join!(publishes, control.shutdown()).0 };
-    let last = timeout(PATIENCE, ends).await.expect("publishing should fail once the node stops");
+    let last = timeout(TIMEOUT, ends).await.expect("publishing should fail once the node stops");
     let control = start().await;
     let mut numbers = control.topics().subscribe(&NUMBERS).await.unwrap();
     let retained = next(&mut numbers).await.1;
@@ -144,7 +144,7 @@ async fn what_is_confirmed_while_the_last_node_stops_is_there_after_its_restart(
 }
 
 #[tokio::test]
-async fn a_slow_subscriber_hears_how_much_it_has_lost_and_no_other_one_loses_any() {
+async fn slow_subscriber_learns_its_losses_and_does_not_affect_others() {
     const PICTURES: Topic<Bytes> = Topic::bytes("pictures");
     let [control] = cluster().await;
     let topics = control.topics();
@@ -155,14 +155,14 @@ async fn a_slow_subscriber_hears_how_much_it_has_lost_and_no_other_one_loses_any
         topics.publish("pictures", &PICTURES, &picture).await.unwrap();
         assert_eq!(next(&mut quick).await.1, picture);
     }
-    let oldest = timeout(PATIENCE, slow.next()).await.unwrap().unwrap();
+    let oldest = timeout(TIMEOUT, slow.next()).await.unwrap().unwrap();
     assert_eq!((oldest.missed(), oldest.payload()[0]), (4, 4), "16 MiB are kept");
     assert_eq!(next(&mut slow).await.1[0], 5);
     assert_eq!(topics.status().await.missed, 4);
 }
 
 #[tokio::test]
-async fn mistakes_are_told_before_anything_is_published() {
+async fn invalid_input_is_rejected_before_publishing() {
     let [control] = cluster().await;
     let topics = control.topics();
     assert!(topics.status().await.filters.is_empty(), "an unused node must have no filters");

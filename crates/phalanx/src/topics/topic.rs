@@ -34,8 +34,8 @@ pub(super) type Decode<T> = fn(&Bytes) -> Result<T, TopicValueError>;
 pub struct TopicValueError(String);
 
 impl TopicValueError {
-    fn of<T>(form: &str, error: &dyn fmt::Display) -> Self {
-        Self(format!("the value is not valid {form} for the type {}: {error}", type_name::<T>()))
+    fn new<T>(encoding: &str, error: &dyn fmt::Display) -> Self {
+        Self(format!("the value is not valid {encoding} for the type {}: {error}", type_name::<T>()))
     }
 }
 
@@ -47,10 +47,10 @@ impl<T: Serialize + DeserializeOwned> Topic<T> {
             filter: Cow::Borrowed(filter),
             encode: |value| match serde_json::to_vec(value) {
                 Ok(bytes) => Ok(bytes.into()),
-                Err(error) => Err(TopicValueError::of::<T>("JSON", &error)),
+                Err(error) => Err(TopicValueError::new::<T>("JSON", &error)),
             },
             decode: |bytes| {
-                serde_json::from_slice(bytes).map_err(|error| TopicValueError::of::<T>("JSON", &error))
+                serde_json::from_slice(bytes).map_err(|error| TopicValueError::new::<T>("JSON", &error))
             },
         }
     }
@@ -63,10 +63,10 @@ impl<T: Serialize + DeserializeOwned> Topic<T> {
             filter: Cow::Borrowed(filter),
             encode: |value| match postcard::to_stdvec(value) {
                 Ok(bytes) => Ok(bytes.into()),
-                Err(error) => Err(TopicValueError::of::<T>("postcard", &error)),
+                Err(error) => Err(TopicValueError::new::<T>("postcard", &error)),
             },
             decode: |bytes| {
-                postcard::from_bytes(bytes).map_err(|error| TopicValueError::of::<T>("postcard", &error))
+                postcard::from_bytes(bytes).map_err(|error| TopicValueError::new::<T>("postcard", &error))
             },
         }
     }
@@ -93,7 +93,7 @@ impl Topic<String> {
             encode: |value| Ok(Bytes::copy_from_slice(value.as_bytes())),
             decode: |bytes| match std::str::from_utf8(bytes) {
                 Ok(text) => Ok(text.to_owned()),
-                Err(error) => Err(TopicValueError::of::<String>("text", &error)),
+                Err(error) => Err(TopicValueError::new::<String>("text", &error)),
             },
         }
     }
@@ -141,7 +141,7 @@ mod tests {
     const HEAT: Topic<f32> = Topic::json("plant/+/heat");
 
     #[test]
-    fn values_keep_over_each_form() {
+    fn values_round_trip_in_each_encoding() {
         let [json, postcard] = [HEAT, Topic::postcard("a")].map(|topic| {
             let bytes = topic.encode(&21.5).unwrap();
             assert_eq!((topic.decoder())(&bytes), Ok(21.5));
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_of_another_type_says_which_one_is_expected() {
+    fn decode_error_names_the_expected_type() {
         let error = (HEAT.decoder())(&Bytes::from_static(b"warm")).unwrap_err().to_string();
         assert!(error.contains("JSON for the type f32"), "{error}");
         assert!((Topic::text("a").decoder())(&Bytes::from_static(&[0xff])).is_err());

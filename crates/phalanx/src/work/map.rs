@@ -6,21 +6,21 @@ use std::pin::Pin;
 use phalanx_jobs::JobClass;
 use tokio::sync::watch;
 
-use super::crew::Crew;
 use super::error::{MapError, RunError};
 use super::options::{Options, work_options};
-use super::progress::{MapProgress, Tally};
-use super::results::{MapArrivals, MapResults, UnderWay};
+use super::pool::WorkerPool;
+use super::progress::{MapProgress, ProgressTracker};
+use super::results::{InFlight, MapArrivals, MapResults};
 use crate::control::Control;
 
 /// The default number of concurrent tasks per worker: a few per core of a typical machine.
 const PER_WORKER: u32 = 8;
 
 /// The default number of tasks in flight.
-const AT_ONCE: usize = 256;
+const IN_FLIGHT: usize = 256;
 
 /// A boxed iterator over the tasks of a map.
-pub(super) type TasksOf<'a, C> = Box<dyn Iterator<Item = <C as JobClass>::Task> + Send + 'a>;
+pub(super) type TaskIter<'a, C> = Box<dyn Iterator<Item = <C as JobClass>::Task> + Send + 'a>;
 
 impl Control {
     /// Runs many tasks of a class across all suitable workers, and returns their outputs.
@@ -66,8 +66,8 @@ impl Control {
             tasks: Box::new(tasks),
             options: Options::default(),
             per_worker: PER_WORKER,
-            at_once: AT_ONCE,
-            tally: Tally::new(total),
+            at_once: IN_FLIGHT,
+            tracker: ProgressTracker::new(total),
         }
     }
 }
@@ -79,11 +79,11 @@ impl Control {
 #[must_use = "no task runs until this is awaited or its results are polled"]
 pub struct MapTasks<'a, C: JobClass> {
     control: Control,
-    tasks: TasksOf<'a, C>,
+    tasks: TaskIter<'a, C>,
     options: Options,
     per_worker: u32,
     at_once: usize,
-    tally: Tally,
+    tracker: ProgressTracker,
 }
 
 work_options!(
@@ -109,7 +109,7 @@ impl<'a, C: JobClass> MapTasks<'a, C> {
     /// Returns a receiver for the map's progress.
     #[must_use]
     pub fn progress(&self) -> watch::Receiver<MapProgress> {
-        self.tally.read()
+        self.tracker.subscribe()
     }
 
     /// Returns the results as a stream in task order. A slow task delays the results after it.
@@ -131,9 +131,9 @@ impl<'a, C: JobClass> MapTasks<'a, C> {
         all
     }
 
-    fn begin(self) -> UnderWay<'a, C> {
-        let crew = Crew::new::<C>(&self.control, self.options, self.per_worker);
-        UnderWay::new(self.control, crew, self.tasks, self.at_once, self.tally)
+    fn begin(self) -> InFlight<'a, C> {
+        let pool = WorkerPool::new::<C>(&self.control, self.options, self.per_worker);
+        InFlight::new(self.control, pool, self.tasks, self.at_once, self.tracker)
     }
 }
 

@@ -4,21 +4,21 @@
 //! [`runner`] follows one task to its output, restarting it after a lost worker if the caller allows. [`run`]
 //! and [`map`] are the public API.
 
-mod crew;
-mod errand;
 mod error;
 mod map;
 mod options;
-mod places;
+mod orphans;
+mod pool;
 mod progress;
 mod results;
 mod run;
-mod strays;
-mod waiting;
+mod runner;
+mod scheduler;
+mod worker_wait;
 
 pub use error::{MapError, RunError};
 pub use map::MapTasks;
 pub use progress::MapProgress;
 pub use results::{MapArrivals, MapResults};
 pub use run::RunTask;
-pub use waiting::{TooFewWorkers, WaitForWorkers};
+pub use worker_wait::{TooFewWorkers, WaitForWorkers};

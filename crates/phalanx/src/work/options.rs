@@ -17,8 +17,8 @@ pub(super) struct Options {
 impl Options {
     /// Returns the options for calls to a task's worker.
     pub(super) fn call_options(&self) -> CallOptions {
-        let usual = CallOptions::default();
-        CallOptions { patience: self.patience.unwrap_or(usual.patience), ..usual }
+        let defaults = CallOptions::default();
+        CallOptions { patience: self.patience.unwrap_or(defaults.patience), ..defaults }
     }
 }
 

@@ -23,18 +23,18 @@ pub struct MapProgress {
 
 /// The handle through which a map publishes its progress. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct Tally(Arc<watch::Sender<MapProgress>>);
+pub(super) struct ProgressTracker(Arc<watch::Sender<MapProgress>>);
 
-impl Tally {
+impl ProgressTracker {
     pub(super) fn new(total: Option<u64>) -> Self {
         Self(Arc::new(watch::Sender::new(MapProgress { total, ..MapProgress::default() })))
     }
 
-    pub(super) fn note(&self, change: impl FnOnce(&mut MapProgress)) {
+    pub(super) fn update(&self, change: impl FnOnce(&mut MapProgress)) {
         self.0.send_modify(change);
     }
 
-    pub(super) fn read(&self) -> watch::Receiver<MapProgress> {
+    pub(super) fn subscribe(&self) -> watch::Receiver<MapProgress> {
         self.0.subscribe()
     }
 }

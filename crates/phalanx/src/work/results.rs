@@ -12,38 +12,38 @@ use futures_util::{Stream, StreamExt};
 use phalanx_jobs::{EncodedTask, JobClass};
 use tokio::sync::watch;
 
-use super::crew::Crew;
-use super::errand::{Timed, send_out};
 use super::error::RunError;
-use super::map::TasksOf;
-use super::progress::{MapProgress, Tally};
+use super::map::TaskIter;
+use super::pool::WorkerPool;
+use super::progress::{MapProgress, ProgressTracker};
+use super::runner::{DeadlineStart, spawn_task};
 use crate::control::Control;
 
 type Outcome<C> = Result<<C as JobClass>::Output, RunError<<C as JobClass>::Error>>;
 
 /// A map's in-flight tasks, and the iterator over its remaining ones.
-pub(super) struct UnderWay<'a, C: JobClass> {
+pub(super) struct InFlight<'a, C: JobClass> {
     /// Keeps the node running while the results are awaited.
     _control: Control,
-    crew: Arc<Crew>,
+    pool: Arc<WorkerPool>,
     /// The remaining tasks, or `None` once the iterator is exhausted and must not be called again.
-    tasks: Option<TasksOf<'a, C>>,
+    tasks: Option<TaskIter<'a, C>>,
     running: FuturesUnordered<BoxFuture<'static, (u64, Outcome<C>)>>,
     begun: u64,
     at_once: usize,
-    tally: Tally,
+    tracker: ProgressTracker,
 }
 
-impl<'a, C: JobClass> UnderWay<'a, C> {
+impl<'a, C: JobClass> InFlight<'a, C> {
     pub(super) fn new(
         control: Control,
-        crew: Arc<Crew>,
-        tasks: TasksOf<'a, C>,
+        pool: Arc<WorkerPool>,
+        tasks: TaskIter<'a, C>,
         at_once: usize,
-        tally: Tally,
+        tracker: ProgressTracker,
     ) -> Self {
         let running = FuturesUnordered::new();
-        Self { _control: control, crew, tasks: Some(tasks), running, begun: 0, at_once, tally }
+        Self { _control: control, pool, tasks: Some(tasks), running, begun: 0, at_once, tracker }
     }
 
     /// Starts tasks up to the limit and polls for any result. `held` is the number of results that the caller
@@ -59,7 +59,7 @@ impl<'a, C: JobClass> UnderWay<'a, C> {
         }
         let next = ready!(self.running.poll_next_unpin(cx));
         if let Some((_, outcome)) = &next {
-            self.tally.note(|progress| match outcome {
+            self.tracker.update(|progress| match outcome {
                 Ok(_) => progress.done += 1,
                 Err(_) => progress.failed += 1,
             });
@@ -70,10 +70,11 @@ impl<'a, C: JobClass> UnderWay<'a, C> {
     fn begin(&mut self, task: &C::Task) {
         let number = self.begun;
         self.begun += 1;
-        self.tally.note(|progress| progress.begun += 1);
+        self.tracker.update(|progress| progress.begun += 1);
         self.running.push(match EncodedTask::<C>::new(task) {
             Ok(task) => {
-                let outcome = send_out(&self.crew, task, Timed::FromStart, Some(self.tally.clone()));
+                let outcome =
+                    spawn_task(&self.pool, task, DeadlineStart::FirstSlot, Some(self.tracker.clone()));
                 Box::pin(async move { (number, outcome.await) })
             }
             Err(error) => Box::pin(std::future::ready((number, Err(RunError::Payload(error))))),
@@ -85,15 +86,15 @@ impl<'a, C: JobClass> UnderWay<'a, C> {
 /// in flight.
 #[must_use = "nothing runs until a result is awaited"]
 pub struct MapResults<'a, C: JobClass> {
-    under_way: UnderWay<'a, C>,
+    in_flight: InFlight<'a, C>,
     next: u64,
     /// The results that arrived out of order, by task index.
     early: BTreeMap<u64, Outcome<C>>,
 }
 
 impl<'a, C: JobClass> MapResults<'a, C> {
-    pub(super) fn new(under_way: UnderWay<'a, C>) -> Self {
-        Self { under_way, next: 0, early: BTreeMap::new() }
+    pub(super) fn new(in_flight: InFlight<'a, C>) -> Self {
+        Self { in_flight, next: 0, early: BTreeMap::new() }
     }
 
     /// Waits for the next result. Returns `None` after the last one. Cancellation safe.
@@ -104,7 +105,7 @@ impl<'a, C: JobClass> MapResults<'a, C> {
     /// Returns a receiver for the map's progress.
     #[must_use]
     pub fn progress(&self) -> watch::Receiver<MapProgress> {
-        self.under_way.tally.read()
+        self.in_flight.tracker.subscribe()
     }
 }
 
@@ -121,7 +122,7 @@ impl<C: JobClass> Stream for MapResults<'_, C> {
                 self.next += 1;
                 return Poll::Ready(Some(outcome));
             }
-            match ready!(self.under_way.poll_any(cx, held)) {
+            match ready!(self.in_flight.poll_any(cx, held)) {
                 Some((number, outcome)) => drop(self.early.insert(number, outcome)),
                 None => return Poll::Ready(None),
             }
@@ -132,11 +133,11 @@ impl<C: JobClass> Stream for MapResults<'_, C> {
 /// A `Stream` of the results of a [`MapTasks`](crate::MapTasks) in completion order, each with its task's
 /// index. Dropping it stops the tasks in flight.
 #[must_use = "nothing runs until a result is awaited"]
-pub struct MapArrivals<'a, C: JobClass>(UnderWay<'a, C>);
+pub struct MapArrivals<'a, C: JobClass>(InFlight<'a, C>);
 
 impl<'a, C: JobClass> MapArrivals<'a, C> {
-    pub(super) fn new(under_way: UnderWay<'a, C>) -> Self {
-        Self(under_way)
+    pub(super) fn new(in_flight: InFlight<'a, C>) -> Self {
+        Self(in_flight)
     }
 
     /// Waits for the next result, and returns it with its task's index. Returns `None` after the last one.
@@ -148,7 +149,7 @@ impl<'a, C: JobClass> MapArrivals<'a, C> {
     /// Returns a receiver for the map's progress.
     #[must_use]
     pub fn progress(&self) -> watch::Receiver<MapProgress> {
-        self.0.tally.read()
+        self.0.tracker.subscribe()
     }
 }
 

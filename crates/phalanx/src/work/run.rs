@@ -5,10 +5,10 @@ use std::pin::Pin;
 
 use phalanx_jobs::{EncodedTask, JobClass, PayloadError};
 
-use super::crew::Crew;
-use super::errand::{Timed, send_out};
 use super::error::RunError;
 use super::options::{Options, work_options};
+use super::pool::WorkerPool;
+use super::runner::{DeadlineStart, spawn_task};
 use crate::control::Control;
 
 impl Control {
@@ -71,8 +71,8 @@ impl<C: JobClass> IntoFuture for RunTask<C> {
         Box::pin(async move {
             let Self { control, task, options } = self;
             let task = task.map_err(RunError::Payload)?;
-            let crew = Crew::new::<C>(&control, options, 1);
-            send_out(&crew, task, Timed::FromHere, None).await
+            let pool = WorkerPool::new::<C>(&control, options, 1);
+            spawn_task(&pool, task, DeadlineStart::Submission, None).await
         })
     }
 }

@@ -6,24 +6,24 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
 use super::agent::Agent;
-use super::{AGREE_MAX, Group, LOST, MEMBERS, Orders, name, waves};
+use super::{AGREE_MAX, Group, GroupClient, LOST, MEMBERS, name, waves};
 use crate::Failure;
-use crate::client::{say, take_orders};
+use crate::client::{reply, serve_orders};
 
 /// Starts the Serf agents and executes orders.
 pub(crate) async fn agents() -> Result<(), Failure> {
     let addresses = free_addresses(2 * MEMBERS)?;
-    let (members, orders) = addresses.split_at(MEMBERS);
+    let (members, rpc_addresses) = addresses.split_at(MEMBERS);
     let mut agents = Vec::with_capacity(MEMBERS);
     // Spawn from the main thread, because the kernel kills an agent when the thread that spawned it exits.
-    for (number, (address, orders)) in std::iter::zip(members, orders).enumerate() {
-        agents.push(Agent::start(name(number), *address, *orders)?);
+    for (number, (address, rpc_addresses)) in std::iter::zip(members, rpc_addresses).enumerate() {
+        agents.push(Agent::start(name(number), *address, *rpc_addresses)?);
     }
-    for (agent, orders) in std::iter::zip(&mut agents, orders) {
-        agent.greet(*orders).await?;
+    for (agent, rpc_addresses) in std::iter::zip(&mut agents, rpc_addresses) {
+        agent.connect(*rpc_addresses).await?;
     }
-    say("ready")?;
-    take_orders(Orders(Agents(Mutex::new(agents)))).await
+    reply("ready")?;
+    serve_orders(GroupClient(Agents(Mutex::new(agents)))).await
 }
 
 /// Returns loopback addresses whose ports were free a moment ago. If another process takes one, an agent
@@ -44,7 +44,7 @@ async fn wave(agents: &mut [Agent], from: usize, to: usize) -> Result<(), Failur
             agent.join(first).await?;
         }
         for agent in &agents[..to] {
-            agent.sees_so_many(to).await?;
+            agent.wait_for_members(to).await?;
         }
         Ok(())
     };
@@ -52,15 +52,15 @@ async fn wave(agents: &mut [Agent], from: usize, to: usize) -> Result<(), Failur
 }
 
 impl Group for Agents {
-    async fn meet(&self) -> Result<Instant, Failure> {
+    async fn join(&self) -> Result<Instant, Failure> {
         let mut agents = self.0.lock().await;
         for (from, to) in waves() {
             wave(&mut agents, from, to).await?;
         }
-        let told_at = Instant::now();
+        let started_at = Instant::now();
         wave(&mut agents, MEMBERS - 1, MEMBERS).await?;
-        agents.iter_mut().for_each(Agent::hang_up);
-        Ok(told_at)
+        agents.iter_mut().for_each(Agent::disconnect);
+        Ok(started_at)
     }
 
     async fn lose_one(&self) -> Result<Instant, Failure> {
@@ -71,7 +71,7 @@ impl Group for Agents {
         lost.kill().await?;
         let all = async {
             for agent in agents.iter() {
-                agent.sees_down(&name).await?;
+                agent.wait_for_down(&name).await?;
             }
             Ok(lost_at)
         };

@@ -20,7 +20,7 @@ use tokio::time::{sleep, timeout};
 use super::frame::{self, Packet};
 
 /// The capacity of the send queue of each TCP connection.
-const SYNCS_WAITING_MAX: usize = 16;
+const SYNC_QUEUE_CAPACITY: usize = 16;
 
 /// How long a TCP connection may be idle before it is closed. A member exchanges state with only a few peers
 /// at a time.
@@ -28,7 +28,7 @@ const IDLE_MAX: Duration = Duration::from_secs(1);
 
 /// The number of `Hello` packets to send to an address before giving up.
 const HELLOS_MAX: usize = 25;
-const HELLO_PAUSE: Duration = Duration::from_millis(200);
+const HELLO_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A member to which a link exists.
 struct Peer {
@@ -76,7 +76,7 @@ impl Links {
     }
 
     /// Aborts all tasks, which closes every TCP connection.
-    pub(super) async fn cut(&self) {
+    pub(super) async fn abort_all(&self) {
         let mut tasks = std::mem::take(&mut *self.tasks.lock().unwrap_or_else(PoisonError::into_inner));
         tasks.shutdown().await;
     }
@@ -85,11 +85,11 @@ impl Links {
     pub(super) fn dial(self: &Arc<Self>, address: SocketAddr) {
         let mut table = self.table();
         if !table.nodes.contains_key(&address) && table.dialling.insert(address) {
-            self.spawn(self.clone().say_hello(address));
+            self.spawn(self.clone().send_hellos(address));
         }
     }
 
-    async fn say_hello(self: Arc<Self>, address: SocketAddr) {
+    async fn send_hellos(self: Arc<Self>, address: SocketAddr) {
         let hello = Packet::Hello(self.boot.clone()).encode();
         for _ in 0..HELLOS_MAX {
             if self.table().nodes.contains_key(&address) {
@@ -97,7 +97,7 @@ impl Links {
             }
             // Treat a failed send like a lost packet.
             let _ = self.socket.send_to(&hello, address).await;
-            sleep(HELLO_PAUSE).await;
+            sleep(HELLO_INTERVAL).await;
         }
         self.table().dialling.remove(&address);
     }
@@ -163,7 +163,7 @@ impl Links {
             Some(Err(mpsc::error::TrySendError::Closed(payload))) => payload,
             None => payload,
         };
-        let (syncs, waiting) = mpsc::channel(SYNCS_WAITING_MAX);
+        let (syncs, waiting) = mpsc::channel(SYNC_QUEUE_CAPACITY);
         // The channel is new, so it cannot be full.
         let _ = syncs.try_send(payload);
         peer.syncs = Some(syncs);

@@ -50,13 +50,13 @@ impl Member {
     }
 
     /// Waits until this member considers `node` alive.
-    pub(super) async fn sees(&self, node: &NodeId) -> Result<(), Failure> {
-        self.waits_for(|view| view.is_alive(node)).await
+    pub(super) async fn wait_for_alive(&self, node: &NodeId) -> Result<(), Failure> {
+        self.wait_for_view(|view| view.is_alive(node)).await
     }
 
     /// Waits until this member sees `count` members, including itself, as alive and not suspected.
-    pub(super) async fn sees_so_many(&self, count: usize) -> Result<(), Failure> {
-        self.waits_for(|view| {
+    pub(super) async fn wait_for_members(&self, count: usize) -> Result<(), Failure> {
+        self.wait_for_view(|view| {
             let alive = view.members.iter().filter(|member| member.liveness == Liveness::Alive);
             alive.count() == count
         })
@@ -64,11 +64,12 @@ impl Member {
     }
 
     /// Waits until this member has declared `node` dead.
-    pub(super) async fn sees_down(&self, node: &NodeId) -> Result<(), Failure> {
-        self.waits_for(|view| view.member(node).is_some_and(|member| member.liveness == Liveness::Down)).await
+    pub(super) async fn wait_for_down(&self, node: &NodeId) -> Result<(), Failure> {
+        self.wait_for_view(|view| view.member(node).is_some_and(|member| member.liveness == Liveness::Down))
+            .await
     }
 
-    async fn waits_for(&self, done: impl FnMut(&Arc<ClusterView>) -> bool) -> Result<(), Failure> {
+    async fn wait_for_view(&self, done: impl FnMut(&Arc<ClusterView>) -> bool) -> Result<(), Failure> {
         self.handle.view().wait_for(done).await?;
         Ok(())
     }
@@ -78,7 +79,7 @@ impl Member {
         self.driver.abort();
         // The sockets close once every task that holds them has been dropped.
         let _ = self.driver.await;
-        self.links.cut().await;
+        self.links.abort_all().await;
     }
 }
 

@@ -4,9 +4,9 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
 use super::member::Member;
-use super::{AGREE_MAX, Group, LOST, MEMBERS, Orders, waves};
+use super::{AGREE_MAX, Group, GroupClient, LOST, MEMBERS, waves};
 use crate::Failure;
-use crate::client::{say, take_orders};
+use crate::client::{reply, serve_orders};
 use crate::helper::memory_bytes;
 
 /// Starts the members and executes orders.
@@ -16,8 +16,8 @@ pub(crate) async fn members() -> Result<(), Failure> {
     for number in 0..MEMBERS {
         members.push(Member::start(number).await?);
     }
-    say("ready")?;
-    take_orders(Orders(Members { members: Mutex::new(members), memory_before_bytes })).await
+    reply("ready")?;
+    serve_orders(GroupClient(Members { members: Mutex::new(members), memory_before_bytes })).await
 }
 
 struct Members {
@@ -32,10 +32,10 @@ async fn wave(members: &[Member], from: usize, to: usize) -> Result<(), Failure>
     let all = async {
         for member in &members[from..to] {
             member.dial(members[0].address);
-            member.sees(&members[0].node).await?;
+            member.wait_for_alive(&members[0].node).await?;
         }
         for member in &members[..to] {
-            member.sees_so_many(to).await?;
+            member.wait_for_members(to).await?;
         }
         Ok(())
     };
@@ -43,14 +43,14 @@ async fn wave(members: &[Member], from: usize, to: usize) -> Result<(), Failure>
 }
 
 impl Group for Members {
-    async fn meet(&self) -> Result<Instant, Failure> {
+    async fn join(&self) -> Result<Instant, Failure> {
         let members = self.members.lock().await;
         for (from, to) in waves() {
             wave(&members, from, to).await?;
         }
-        let told_at = Instant::now();
+        let started_at = Instant::now();
         wave(&members, MEMBERS - 1, MEMBERS).await?;
-        Ok(told_at)
+        Ok(started_at)
     }
 
     async fn lose_one(&self) -> Result<Instant, Failure> {
@@ -61,7 +61,7 @@ impl Group for Members {
         lost.kill().await;
         let all = async {
             for member in members.iter() {
-                member.sees_down(&node).await?;
+                member.wait_for_down(&node).await?;
             }
             Ok(lost_at)
         };

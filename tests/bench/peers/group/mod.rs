@@ -17,12 +17,12 @@ use tokio::time::{Instant, sleep};
 
 pub(super) use agents::agents;
 pub(super) use members::members;
-pub(crate) use network::{is_apart, without_udp};
+pub(crate) use network::{is_isolated, without_udp};
 
 use crate::Failure;
-use crate::client::{Client, Nobody};
+use crate::client::{Client, NoCaller};
 use crate::helper::Helper;
-use crate::order::{Figures, Order};
+use crate::order::{Measurement, Order};
 
 /// The number of members on each side.
 pub(crate) const MEMBERS: usize = 64;
@@ -75,7 +75,7 @@ fn waves() -> impl Iterator<Item = (usize, usize)> {
 trait Group: Send + Sync {
     /// Joins all members but the last and waits for them to converge. Then joins the last member and waits
     /// until everyone sees it. Returns the time at which the last member started to join.
-    fn meet(&self) -> impl Future<Output = Result<Instant, Failure>> + Send;
+    fn join(&self) -> impl Future<Output = Result<Instant, Failure>> + Send;
 
     /// Kills one member and waits until all others declare it dead. Returns the time of the kill.
     fn lose_one(&self) -> impl Future<Output = Result<Instant, Failure>> + Send;
@@ -85,21 +85,21 @@ trait Group: Send + Sync {
 }
 
 /// A [`Client`] that executes membership orders on a group.
-struct Orders<G>(G);
+struct GroupClient<G>(G);
 
-impl<G: Group> Client for Orders<G> {
-    type Caller = Nobody;
+impl<G: Group> Client for GroupClient<G> {
+    type Caller = NoCaller;
 
-    async fn callers(&self, _: usize) -> Result<Vec<Nobody>, Failure> {
+    async fn callers(&self, _: usize) -> Result<Vec<NoCaller>, Failure> {
         Err("members do not make calls".into())
     }
 
-    async fn more(&self, order: &Order) -> Result<Figures, Failure> {
+    async fn execute(&self, order: &Order) -> Result<Measurement, Failure> {
         let (mut begin, mut bytes) = (Instant::now(), 0.0);
         match order {
-            Order::Meet => begin = self.0.meet().await?,
+            Order::Join => begin = self.0.join().await?,
             Order::LoseOne => begin = self.0.lose_one().await?,
-            Order::Rest { duration_ms } => {
+            Order::Idle { duration_ms } => {
                 let before = network::received_bytes()?;
                 sleep(Duration::from_millis(*duration_ms)).await;
                 bytes = network::received_bytes()? - before;
@@ -107,6 +107,6 @@ impl<G: Group> Client for Orders<G> {
             Order::Memory => bytes = self.0.memory_bytes(),
             _ => return Err(format!("members do not support the order `{order}`").into()),
         }
-        Ok(Figures { bytes, seconds: begin.elapsed().as_secs_f64(), ..Figures::default() })
+        Ok(Measurement { bytes, seconds: begin.elapsed().as_secs_f64(), ..Measurement::default() })
     }
 }

@@ -9,7 +9,7 @@ use crate::Failure;
 use crate::install::program;
 
 /// The `unshare` flags to try: as root, or as an unprivileged user in a new user namespace.
-const WAYS: [&[&str]; 2] = [&["--net"], &["--map-root-user", "--net"]];
+const FLAG_CANDIDATES: [&[&str]; 2] = [&["--net"], &["--map-root-user", "--net"]];
 
 /// A script that brings up the new namespace's loopback interface and then executes its arguments.
 const LOOPBACK_UP: &str = "ip link set lo up && exec \"$0\" \"$@\"";
@@ -20,12 +20,13 @@ const TCP_ONLY: &str = "ip link set lo up && ip rule add pref 1 lookup local && 
     && ip rule add pref 0 ipproto udp blackhole && exec \"$0\" \"$@\"";
 
 /// The `unshare` flags that work on this machine, if any.
-static WAY: LazyLock<Option<&'static [&'static str]>> =
-    LazyLock::new(|| WAYS.into_iter().find(|way| wrapped(way, LOOPBACK_UP).is_some_and(works)));
+static UNSHARE_FLAGS: LazyLock<Option<&'static [&'static str]>> = LazyLock::new(|| {
+    FLAG_CANDIDATES.into_iter().find(|flags| wrapped(flags, LOOPBACK_UP).is_some_and(works))
+});
 
-fn wrapped(way: &[&str], script: &str) -> Option<Command> {
+fn wrapped(flags: &[&str], script: &str) -> Option<Command> {
     let mut command = Command::new(program("unshare")?);
-    command.args(way).args(["sh", "-c", script]);
+    command.args(flags).args(["sh", "-c", script]);
     Some(command)
 }
 
@@ -35,15 +36,15 @@ fn works(mut command: Command) -> bool {
 }
 
 /// Returns whether each side gets its own network namespace. Otherwise both use the host's network.
-pub(crate) fn is_apart() -> bool {
-    WAY.is_some()
+pub(crate) fn is_isolated() -> bool {
+    UNSHARE_FLAGS.is_some()
 }
 
 /// Returns a command that runs this executable in `role`, in its own network namespace if possible. The
 /// wrappers use `exec`, so the process ID stays the same.
 pub(super) fn role(role: &str) -> Result<Command, Failure> {
     let this = std::env::current_exe()?;
-    let mut command = match WAY.and_then(|way| wrapped(way, LOOPBACK_UP)) {
+    let mut command = match UNSHARE_FLAGS.and_then(|flags| wrapped(flags, LOOPBACK_UP)) {
         Some(mut command) => {
             command.arg(this);
             command
@@ -56,9 +57,9 @@ pub(super) fn role(role: &str) -> Result<Command, Failure> {
 
 /// Returns a command that runs `program` in a network namespace that drops all UDP.
 pub(crate) fn without_udp(program: &Path) -> Result<Command, Failure> {
-    let way = WAY
+    let flags = UNSHARE_FLAGS
         .ok_or("cannot create a network namespace: this needs `ip` and permission to run `unshare --net`")?;
-    let mut command = wrapped(way, TCP_ONLY).ok_or("`unshare` is not installed")?;
+    let mut command = wrapped(flags, TCP_ONLY).ok_or("`unshare` is not installed")?;
     command.arg(program);
     Ok(command)
 }

@@ -7,9 +7,9 @@ use phalanx::{Secret, SystemEntropy};
 use tempfile::TempDir;
 
 use crate::Failure;
-use crate::helper::{Helper, Silent, free_address};
-use crate::install::{built, program};
-use crate::order::{Figures, Order};
+use crate::helper::{ExternalServer, Helper, free_address};
+use crate::install::{cargo_install, program};
+use crate::order::{Measurement, Order};
 
 /// The version of rumqttd to benchmark.
 const RUMQTTD: &str = "0.20.0";
@@ -26,9 +26,9 @@ pub(crate) enum Broker {
 }
 
 /// A running MQTT broker.
-pub(crate) struct Serving {
+pub(crate) struct RunningBroker {
     ours: Vec<Helper>,
-    others: Option<(Silent, TempDir)>,
+    others: Option<(ExternalServer, TempDir)>,
     /// The address to which publishers connect. Subscribers connect to `subscribe_at`.
     publish_at: String,
     subscribe_at: String,
@@ -36,7 +36,7 @@ pub(crate) struct Serving {
 
 impl Broker {
     /// Starts the broker and waits until it listens.
-    pub(crate) fn start(self) -> Result<Serving, Failure> {
+    pub(crate) fn start(self) -> Result<RunningBroker, Failure> {
         match self {
             Self::Ours { nodes } => ours(nodes),
             Self::Mosquitto => {
@@ -48,7 +48,7 @@ impl Broker {
                 })
             }
             Self::Rumqttd => {
-                let rumqttd = built("rumqttd", RUMQTTD)?;
+                let rumqttd = cargo_install("rumqttd", RUMQTTD)?;
                 other(Command::new(rumqttd).args(["--quiet", "--config"]), "rumqttd.toml", |port| {
                     format!(
                         "id = 0\n[router]\nid = 0\nmax_connections = 10010\nmax_outgoing_packet_count = 200\n\
@@ -63,7 +63,7 @@ impl Broker {
     }
 }
 
-fn ours(nodes: usize) -> Result<Serving, Failure> {
+fn ours(nodes: usize) -> Result<RunningBroker, Failure> {
     let secret = Secret::generate(&SystemEntropy::new()).expose();
     let expected = nodes.to_string();
     let mut ours: Vec<Helper> = Vec::with_capacity(nodes);
@@ -80,7 +80,7 @@ fn ours(nodes: usize) -> Result<Serving, Failure> {
     let (Some(publish_at), Some(subscribe_at)) = (listening.first().cloned(), listening.pop()) else {
         return Err("the broker needs at least one control node".into());
     };
-    Ok(Serving { ours, others: None, publish_at, subscribe_at })
+    Ok(RunningBroker { ours, others: None, publish_at, subscribe_at })
 }
 
 /// Starts a third-party broker, passing a generated configuration file as the last argument.
@@ -88,17 +88,17 @@ fn other(
     command: &mut Command,
     file: &str,
     configuration: impl Fn(u16) -> String,
-) -> Result<Serving, Failure> {
-    let (folder, address) = (tempfile::tempdir()?, free_address()?);
-    let file = folder.path().join(file);
+) -> Result<RunningBroker, Failure> {
+    let (directory, address) = (tempfile::tempdir()?, free_address()?);
+    let file = directory.path().join(file);
     fs::write(&file, configuration(address.port()))?;
-    let server = Silent::start_listening(command.arg(file), address)?;
+    let server = ExternalServer::start_listening(command.arg(file), address)?;
     let address = address.to_string();
     let (publish_at, subscribe_at) = (address.clone(), address);
-    Ok(Serving { ours: Vec::new(), others: Some((server, folder)), publish_at, subscribe_at })
+    Ok(RunningBroker { ours: Vec::new(), others: Some((server, directory)), publish_at, subscribe_at })
 }
 
-impl Serving {
+impl RunningBroker {
     /// Returns the anonymous resident memory of the broker's processes, in bytes.
     pub(crate) fn memory_bytes(&self) -> f64 {
         let ours: f64 = self.ours.iter().map(Helper::memory_bytes).sum();
@@ -114,14 +114,14 @@ impl Serving {
 /// A child process that runs all MQTT clients of one broker.
 pub(crate) struct Clients<'a> {
     process: Helper,
-    broker: &'a Serving,
+    broker: &'a RunningBroker,
 }
 
 impl<'a> Clients<'a> {
     /// Connects publishers and subscribers that use `qos`. If their numbers are equal, they form pairs.
     /// Otherwise the single publisher or subscriber communicates with all the others.
     pub(crate) fn connect(
-        broker: &'a Serving,
+        broker: &'a RunningBroker,
         (publishers, subscribers): (usize, usize),
         qos: u8,
     ) -> Result<Self, Failure> {
@@ -133,9 +133,9 @@ impl<'a> Clients<'a> {
     }
 
     /// Runs an order in the client process. The reported CPU time is only the broker's.
-    pub(crate) fn measure(&mut self, order: &Order) -> Result<Figures, Failure> {
+    pub(crate) fn measure(&mut self, order: &Order) -> Result<Measurement, Failure> {
         let before_us = self.broker.cpu_us();
-        let figures = self.process.ask(order)?;
-        Ok(Figures { cpu_us: self.broker.cpu_us() - before_us, ..figures })
+        let figures = self.process.execute(order)?;
+        Ok(Measurement { cpu_us: self.broker.cpu_us() - before_us, ..figures })
     }
 }

@@ -10,11 +10,11 @@ use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
-use super::packets::{Incoming, Said, connect, subscribe};
+use super::packets::{BrokerPacket, Incoming, connect, subscribe};
 use super::traffic::{Connection, Pattern, Traffic};
 use crate::Failure;
-use crate::client::{Client, Nobody, say, take_orders};
-use crate::order::{Figures, Order};
+use crate::client::{Client, NoCaller, reply, serve_orders};
+use crate::order::{Measurement, Order};
 
 /// The number of clients that connect concurrently.
 const CONNECTING_MAX: usize = 64;
@@ -42,16 +42,16 @@ pub(crate) async fn clients(arguments: &[&str]) -> Result<(), Failure> {
                 (all, 1) if all > 1 => topic("+"),
                 _ => topic(subscriber),
             };
-            let taking = (0..subscribers)
+            let subscribing = (0..subscribers)
                 .map(|number| client(&subscribe_at, 's', number, Some((filter(number), qos))));
             let sending = (0..publishers).map(|number| client(&publish_at, 'p', number, None));
             let clients = Connected {
-                subscribers: stream::iter(taking).buffered(CONNECTING_MAX).try_collect().await?,
+                subscribers: stream::iter(subscribing).buffered(CONNECTING_MAX).try_collect().await?,
                 publishers: stream::iter(sending).buffered(CONNECTING_MAX).try_collect().await?,
                 qos,
             };
-            say("ready")?;
-            take_orders(clients).await
+            reply("ready")?;
+            serve_orders(clients).await
         })
     });
     all.await?
@@ -67,7 +67,7 @@ async fn client(
     address: &str,
     kind: char,
     number: usize,
-    wants: Option<(String, u8)>,
+    subscription: Option<(String, u8)>,
 ) -> Result<Connection, Failure> {
     let connecting = async {
         let mut stream = TcpStream::connect(address).await?;
@@ -75,17 +75,18 @@ async fn client(
         let mut incoming = Incoming::new(64);
         // Include the process ID, because the broker may still remember the previous process's clients.
         let name = format!("{}-{kind}{number}", std::process::id());
-        let asks = [Some(connect(&name)?), wants.map(|(filter, qos)| subscribe(&filter, qos)).transpose()?];
-        for packet in asks.into_iter().flatten() {
+        let requests =
+            [Some(connect(&name)?), subscription.map(|(filter, qos)| subscribe(&filter, qos)).transpose()?];
+        for packet in requests.into_iter().flatten() {
             stream.write_all(&packet).await?;
-            let said = loop {
-                if let Some(said) = incoming.next()? {
-                    break said;
+            let response = loop {
+                if let Some(response) = incoming.next()? {
+                    break response;
                 }
-                incoming.more(&mut stream).await?;
+                incoming.fill(&mut stream).await?;
             };
-            if said != Said::Accepted {
-                return Err(format!("unexpected packet while connecting: {said:?}").into());
+            if response != BrokerPacket::Accepted {
+                return Err(format!("unexpected packet while connecting: {response:?}").into());
             }
         }
         Ok(Arc::new(Mutex::new(stream)))
@@ -105,15 +106,15 @@ impl Connected {
         (batch, batches): (u32, u32),
         per_second: u32,
         duration: Duration,
-    ) -> Result<Figures, Failure> {
+    ) -> Result<Measurement, Failure> {
         let (publishers, subscribers) = (self.publishers.len(), self.subscribers.len());
-        let copies = if publishers == 1 { u32::try_from(subscribers)? } else { 1 };
-        let pattern = Pattern { qos: self.qos, batch, batches, copies };
+        let fan_out = if publishers == 1 { u32::try_from(subscribers)? } else { 1 };
+        let pattern = Pattern { qos: self.qos, batch, batches, fan_out };
         let traffic = Arc::new(Traffic::new(pattern, publishers));
         // Dropping the set aborts the subscribers. By then, every message has arrived or is lost.
-        let mut taking = JoinSet::new();
+        let mut receiving = JoinSet::new();
         for stream in &self.subscribers {
-            taking.spawn(traffic.clone().take(stream.clone()));
+            receiving.spawn(traffic.clone().receive(stream.clone()));
         }
         let mut publishing = JoinSet::new();
         for (number, stream) in self.publishers.iter().enumerate() {
@@ -132,25 +133,25 @@ impl Connected {
                 messages += published.messages;
                 latencies_us.extend(published.latencies_us);
             }
-            Ok::<_, Failure>((messages * u64::from(copies), latencies_us))
+            Ok::<_, Failure>((messages * u64::from(fan_out), latencies_us))
         };
         let (messages, latencies_us) = tokio::select! {
             all = timeout(duration + ARRIVE_MAX, all) => all.map_err(|_| "timed out waiting for all messages to arrive")??,
-            Some(ended) = taking.join_next() => match ended?? {},
+            Some(ended) = receiving.join_next() => match ended?? {},
         };
         let seconds = begin.elapsed().as_secs_f64();
-        Ok(Figures { calls: messages as f64, ..Figures::of_latencies(latencies_us, 0, seconds) })
+        Ok(Measurement { calls: messages as f64, ..Measurement::from_latencies(latencies_us, 0, seconds) })
     }
 }
 
 impl Client for Connected {
-    type Caller = Nobody;
+    type Caller = NoCaller;
 
-    async fn callers(&self, _: usize) -> Result<Vec<Nobody>, Failure> {
+    async fn callers(&self, _: usize) -> Result<Vec<NoCaller>, Failure> {
         Err("MQTT clients do not make calls".into())
     }
 
-    async fn more(&self, order: &Order) -> Result<Figures, Failure> {
+    async fn execute(&self, order: &Order) -> Result<Measurement, Failure> {
         match order {
             Order::Messages { batch, batches, per_second, duration_ms } => {
                 self.exchange((*batch, *batches), *per_second, Duration::from_millis(*duration_ms)).await

@@ -5,5 +5,5 @@ mod clients;
 mod packets;
 mod traffic;
 
-pub(crate) use broker::{Broker, Clients, Serving};
+pub(crate) use broker::{Broker, Clients, RunningBroker};
 pub(super) use clients::clients;

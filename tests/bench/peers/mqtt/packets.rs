@@ -23,8 +23,8 @@ const SUBACK: u8 = 0x90;
 /// The largest body length that fits in one byte of MQTT's "remaining length" field.
 const LENGTH_MAX: usize = 127;
 
-fn packet(kind: u8, parts: &[&[u8]]) -> Result<Vec<u8>, Failure> {
-    let body = parts.concat();
+fn packet(kind: u8, fields: &[&[u8]]) -> Result<Vec<u8>, Failure> {
+    let body = fields.concat();
     if body.len() > LENGTH_MAX {
         return Err("the packet is too long for a one-byte length".into());
     }
@@ -46,11 +46,11 @@ pub(super) fn subscribe(filter: &str, qos: u8) -> Result<Vec<u8>, Failure> {
 }
 
 /// Encodes a PUBLISH packet. `id` is ignored at QoS 0.
-pub(super) fn publish(topic: &str, qos: u8, id: u16, publisher: u32, place: u32) -> Result<Vec<u8>, Failure> {
+pub(super) fn publish(topic: &str, qos: u8, id: u16, publisher: u32, slot: u32) -> Result<Vec<u8>, Failure> {
     let id = id.to_be_bytes();
     let rest = [0; PAYLOAD_BYTES - 8];
     let id = if qos == 0 { &[][..] } else { &id[..] };
-    let payload = [&publisher.to_be_bytes()[..], &place.to_be_bytes(), &rest];
+    let payload = [&publisher.to_be_bytes()[..], &slot.to_be_bytes(), &rest];
     packet(PUBLISH | qos << 1, &[&text(topic), id, &payload.concat()])
 }
 
@@ -61,36 +61,40 @@ pub(super) fn acknowledge(id: u16) -> [u8; 4] {
 
 /// A packet from the broker.
 #[derive(Debug, PartialEq)]
-pub(super) enum Said {
+pub(super) enum BrokerPacket {
     /// A PUBLISH packet. It has an ID if it must be acknowledged.
-    Message { publisher: u32, place: u32, id: Option<u16> },
+    Message { publisher: u32, slot: u32, id: Option<u16> },
     /// A PUBACK for one of this client's messages.
     Acknowledged { id: u16 },
     /// A successful CONNACK or SUBACK.
     Accepted,
 }
 
-fn number(bytes: &[u8]) -> Option<u16> {
+fn read_u16(bytes: &[u8]) -> Option<u16> {
     Some(u16::from_be_bytes(bytes.first_chunk().copied()?))
 }
 
-fn long(bytes: &[u8]) -> Option<u32> {
+fn read_u32(bytes: &[u8]) -> Option<u32> {
     Some(u32::from_be_bytes(bytes.first_chunk().copied()?))
 }
 
 /// Parses a complete packet, or returns `None` if it is malformed, unexpected or a refusal.
-fn parse(kind: u8, body: &[u8]) -> Option<Said> {
+fn parse(kind: u8, body: &[u8]) -> Option<BrokerPacket> {
     match kind & 0xf0 {
         PUBLISH => {
-            let rest = body.get(2 + usize::from(number(body)?)..)?;
+            let rest = body.get(2 + usize::from(read_u16(body)?)..)?;
             let (id, payload) =
-                if kind & 0b110 == 0 { (None, rest) } else { (Some(number(rest)?), rest.get(2..)?) };
-            let whole = payload.len() == PAYLOAD_BYTES;
-            whole.then_some(Said::Message { publisher: long(payload)?, place: long(&payload[4..])?, id })
+                if kind & 0b110 == 0 { (None, rest) } else { (Some(read_u16(rest)?), rest.get(2..)?) };
+            let is_complete = payload.len() == PAYLOAD_BYTES;
+            is_complete.then_some(BrokerPacket::Message {
+                publisher: read_u32(payload)?,
+                slot: read_u32(&payload[4..])?,
+                id,
+            })
         }
-        PUBACK => Some(Said::Acknowledged { id: number(body)? }),
-        CONNACK => (body.get(1) == Some(&0)).then_some(Said::Accepted),
-        SUBACK => body.get(2).is_some_and(|granted| *granted < 3).then_some(Said::Accepted),
+        PUBACK => Some(BrokerPacket::Acknowledged { id: read_u16(body)? }),
+        CONNACK => (body.get(1) == Some(&0)).then_some(BrokerPacket::Accepted),
+        SUBACK => body.get(2).is_some_and(|granted| *granted < 3).then_some(BrokerPacket::Accepted),
         _ => None,
     }
 }
@@ -105,12 +109,12 @@ pub(super) struct Incoming {
 
 impl Incoming {
     /// Creates a buffer of `capacity` bytes.
-    pub(super) fn new(room: usize) -> Self {
-        Self { bytes: vec![0; room], from: 0, to: 0 }
+    pub(super) fn new(capacity: usize) -> Self {
+        Self { bytes: vec![0; capacity], from: 0, to: 0 }
     }
 
     /// Reads more bytes into the buffer. This method is cancel safe.
-    pub(super) async fn more(&mut self, stream: &mut TcpStream) -> Result<(), Failure> {
+    pub(super) async fn fill(&mut self, stream: &mut TcpStream) -> Result<(), Failure> {
         self.bytes.copy_within(self.from..self.to, 0);
         (self.from, self.to) = (0, self.to - self.from);
         let count = stream.read(&mut self.bytes[self.to..]).await?;
@@ -119,16 +123,16 @@ impl Incoming {
     }
 
     /// Returns the next packet if it has been received completely.
-    pub(super) fn next(&mut self) -> Result<Option<Said>, Failure> {
+    pub(super) fn next(&mut self) -> Result<Option<BrokerPacket>, Failure> {
         let [kind, length, rest @ ..] = &self.bytes[self.from..self.to] else { return Ok(None) };
         let length = usize::from(*length);
         if length > LENGTH_MAX {
             return Err("the broker sent a packet that is too long".into());
         }
         let Some(body) = rest.get(..length) else { return Ok(None) };
-        let said = parse(*kind, body)
+        let parsed = parse(*kind, body)
             .ok_or_else(|| format!("unexpected packet from the broker: {kind:#x} {body:x?}"))?;
         self.from += 2 + length;
-        Ok(Some(said))
+        Ok(Some(parsed))
     }
 }

@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 use tokio::sync::{Mutex, Notify};
 use tokio::time::{Instant, interval, sleep};
 
-use super::packets::{Incoming, Said, acknowledge, publish};
+use super::packets::{BrokerPacket, Incoming, acknowledge, publish};
 use crate::Failure;
 
 /// The size of a subscriber's receive buffer.
@@ -30,7 +30,7 @@ pub(super) struct Pattern {
     /// The maximum number of batches in flight per publisher.
     pub(super) batches: u32,
     /// The number of subscribers that receive each message.
-    pub(super) copies: u32,
+    pub(super) fan_out: u32,
 }
 
 /// The flow-control state of one publisher.
@@ -43,13 +43,13 @@ struct Flow {
 }
 
 impl Flow {
-    fn is_free(&self, place: usize) -> bool {
-        self.missing[place].load(Ordering::Relaxed) == 0
+    fn is_free(&self, slot: usize) -> bool {
+        self.missing[slot].load(Ordering::Relaxed) == 0
     }
 
     /// Counts one delivery or acknowledgement for the batch in `slot`.
-    fn settle(&self, place: u32) -> Result<(), Failure> {
-        let missing = self.missing.get(place as usize).ok_or("received a message for an unknown batch")?;
+    fn settle(&self, slot: u32) -> Result<(), Failure> {
+        let missing = self.missing.get(slot as usize).ok_or("received a message for an unknown batch")?;
         match missing.fetch_sub(1, Ordering::Relaxed) {
             0 => return Err("received a duplicate message".into()),
             1 => self.changed.notify_one(),
@@ -105,15 +105,15 @@ impl Traffic {
         let mut ticks = interval(Duration::from_millis(1));
         let begin = ticks.tick().await;
         let mut flows = self.flows.iter().cycle();
-        let mut told = 0;
+        let mut released = 0;
         while begin.elapsed() < duration {
             ticks.tick().await;
             let due = (begin.elapsed().as_secs_f64() * f64::from(per_second)) as usize;
-            for flow in flows.by_ref().take(due - told) {
+            for flow in flows.by_ref().take(due - released) {
                 flow.due.fetch_add(1, Ordering::Relaxed);
                 flow.changed.notify_one();
             }
-            told = due;
+            released = due;
         }
         self.is_over.store(true, Ordering::Relaxed);
         self.flows.iter().for_each(|flow| flow.changed.notify_one());
@@ -127,43 +127,43 @@ impl Traffic {
         connection: Connection,
     ) -> Result<Published, Failure> {
         let mut stream = connection.lock_owned().await;
-        let Pattern { qos, batch, batches, copies } = self.pattern;
+        let Pattern { qos, batch, batches, fan_out } = self.pattern;
         let flow = &self.flows[publisher];
-        let batch_of = |place: u32| -> Result<Vec<u8>, Failure> {
+        let batch_of = |slot: u32| -> Result<Vec<u8>, Failure> {
             // Packet IDs start at 1 and identify the batch slot.
-            let ids = place * batch + 1..=(place + 1) * batch;
+            let ids = slot * batch + 1..=(slot + 1) * batch;
             let packets =
-                ids.map(|id| publish(&topic, qos, u16::try_from(id)?, u32::try_from(publisher)?, place));
+                ids.map(|id| publish(&topic, qos, u16::try_from(id)?, u32::try_from(publisher)?, slot));
             Ok(packets.collect::<Result<Vec<_>, Failure>>()?.concat())
         };
         let packets = (0..batches).map(batch_of).collect::<Result<Vec<_>, _>>()?;
         let mut incoming = Incoming::new(ACKNOWLEDGEMENTS_BYTES);
-        let (mut published, mut sent, mut place) = (Published::default(), 0, 0);
+        let (mut published, mut sent, mut slot) = (Published::default(), 0, 0);
         let mut alone_since = None;
         loop {
-            if let Some(since) = alone_since.take_if(|_| flow.is_free(place)) {
+            if let Some(since) = alone_since.take_if(|_| flow.is_free(slot)) {
                 let took: Duration = Instant::now() - since;
                 published.latencies_us.push(took.as_secs_f64() * 1e6);
             }
-            if flow.is_free(place) && sent < flow.due.load(Ordering::Relaxed) {
-                flow.missing[place].store(batch * (copies + u32::from(qos > 0)), Ordering::Relaxed);
+            if flow.is_free(slot) && sent < flow.due.load(Ordering::Relaxed) {
+                flow.missing[slot].store(batch * (fan_out + u32::from(qos > 0)), Ordering::Relaxed);
                 alone_since = (batches == 1).then(Instant::now);
-                stream.write_all(&packets[place]).await?;
-                (sent, place) = (sent + 1, (place + 1) % packets.len());
+                stream.write_all(&packets[slot]).await?;
+                (sent, slot) = (sent + 1, (slot + 1) % packets.len());
                 continue;
             }
-            if self.is_over.load(Ordering::Relaxed) && (0..packets.len()).all(|place| flow.is_free(place)) {
+            if self.is_over.load(Ordering::Relaxed) && (0..packets.len()).all(|slot| flow.is_free(slot)) {
                 published.messages = sent * u64::from(batch);
                 return Ok(published);
             }
             tokio::select! {
                 biased;
                 () = flow.changed.notified() => {}
-                more = incoming.more(&mut stream) => {
+                more = incoming.fill(&mut stream) => {
                     more?;
-                    while let Some(said) = incoming.next()? {
-                        let Said::Acknowledged { id } = said else {
-                            return Err(format!("unexpected packet for a publisher: {said:?}").into());
+                    while let Some(packet) = incoming.next()? {
+                        let BrokerPacket::Acknowledged { id } = packet else {
+                            return Err(format!("unexpected packet for a publisher: {packet:?}").into());
                         };
                         flow.settle((u32::from(id) - 1) / batch)?;
                     }
@@ -173,27 +173,27 @@ impl Traffic {
     }
 
     /// Receives messages and acknowledges those with an ID, until the connection fails.
-    pub(super) async fn take(self: Arc<Self>, connection: Connection) -> Result<Infallible, Failure> {
+    pub(super) async fn receive(self: Arc<Self>, connection: Connection) -> Result<Infallible, Failure> {
         let mut stream = connection.lock_owned().await;
         let mut incoming = Incoming::new(MESSAGES_BYTES);
         let (mut arrived, mut answers) = (Vec::new(), Vec::new());
         loop {
-            incoming.more(&mut stream).await?;
-            while let Some(said) = incoming.next()? {
-                let Said::Message { publisher, place, id } = said else {
-                    return Err(format!("unexpected packet for a subscriber: {said:?}").into());
+            incoming.fill(&mut stream).await?;
+            while let Some(packet) = incoming.next()? {
+                let BrokerPacket::Message { publisher, slot, id } = packet else {
+                    return Err(format!("unexpected packet for a subscriber: {packet:?}").into());
                 };
                 answers.extend(id.into_iter().flat_map(acknowledge));
-                arrived.push((publisher, place));
+                arrived.push((publisher, slot));
             }
             // Send the acknowledgements first, because this task is aborted once the last message is counted.
             stream.write_all(&answers).await?;
             answers.clear();
-            for (publisher, place) in arrived.drain(..) {
+            for (publisher, slot) in arrived.drain(..) {
                 self.flows
                     .get(publisher as usize)
                     .ok_or("received a message from an unknown publisher")?
-                    .settle(place)?;
+                    .settle(slot)?;
             }
         }
     }

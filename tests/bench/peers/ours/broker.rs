@@ -4,14 +4,14 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use phalanx::Mqtt;
 
-use super::told;
+use super::control_builder;
 use crate::Failure;
-use crate::client::{input_ends, say};
+use crate::client::{reply, wait_for_stdin_eof};
 
 /// Starts the node and waits until it sees its peers. Its greeting has its cluster address and its MQTT
 /// address.
 pub(crate) async fn broker(arguments: &[&str]) -> Result<(), Failure> {
-    let (control, nodes) = told(arguments)?;
+    let (control, nodes) = control_builder(arguments)?;
     let control = control.start().await?;
     control
         .cluster()
@@ -19,6 +19,6 @@ pub(crate) async fn broker(arguments: &[&str]) -> Result<(), Failure> {
         .await?;
     let listen = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let clients = control.topics().listen_mqtt(Mqtt::tcp(listen).open()).await?;
-    say(&format!("{} {clients}", control.local_addr()))?;
-    input_ends().await
+    reply(&format!("{} {clients}", control.local_addr()))?;
+    wait_for_stdin_eof().await
 }

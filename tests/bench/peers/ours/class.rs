@@ -12,14 +12,14 @@ pub(super) struct Load;
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Work {
     /// Receives and discards transfers until the task is stopped.
-    Take,
+    Receive,
     /// Emits `events` events and waits to be stopped. The last event is `number`, and all others are
     /// [`FILLER`].
-    Tell { events: u64, number: u64 },
+    Emit { events: u64, number: u64 },
 }
 
 /// The value of an event that no caller waits for.
-pub(super) const NOTHING: u64 = u64::MAX;
+pub(super) const FILLER: u64 = u64::MAX;
 
 impl JobClass for Load {
     const NAME: &'static str = "load";
@@ -35,24 +35,24 @@ impl JobClass for Load {
 }
 
 /// The worker's handler for [`Load`].
-pub(super) struct Loader;
+pub(super) struct LoadHandler;
 
-impl JobHandler<Load> for Loader {
+impl JobHandler<Load> for LoadHandler {
     async fn request(&self, _: RequestContext, payload: Bytes) -> Result<Bytes, String> {
         Ok(payload)
     }
 
     async fn task(&self, cx: TaskContext<Load>, work: Work) -> Result<(), String> {
         match work {
-            Work::Take => {
+            Work::Receive => {
                 while let Some(mut transfer) = cx.transfer().await {
                     while let Some(chunk) = transfer.next().await {
                         chunk.map_err(|error| error.to_string())?;
                     }
                 }
             }
-            Work::Tell { events, number } => {
-                for event in (1..events).map(|_| NOTHING).chain([number]) {
+            Work::Emit { events, number } => {
+                for event in (1..events).map(|_| FILLER).chain([number]) {
                     cx.emit(event).await.map_err(|error| error.to_string())?;
                 }
                 // No commands are sent, so the first signal is the stop request.
@@ -64,9 +64,9 @@ impl JobHandler<Load> for Loader {
 }
 
 /// An echo job class whose handler waits for another async task.
-pub(super) struct Passed;
+pub(super) struct Delegated;
 
-impl JobClass for Passed {
+impl JobClass for Delegated {
     const NAME: &'static str = "passed";
     const VERSION: u32 = 1;
     type Request = Bytes;
@@ -80,14 +80,14 @@ impl JobClass for Passed {
 }
 
 /// The capacity of the queue to the task that responds to requests.
-const WAITING_MAX: usize = 1_024;
+const QUEUE_CAPACITY: usize = 1_024;
 
 /// A handler that delegates every request to one async task, as in the actor pattern.
-pub(super) struct Passer(mpsc::Sender<(Bytes, oneshot::Sender<Bytes>)>);
+pub(super) struct DelegatingHandler(mpsc::Sender<(Bytes, oneshot::Sender<Bytes>)>);
 
-impl Passer {
+impl DelegatingHandler {
     pub(super) fn start() -> Self {
-        let (sender, mut requests) = mpsc::channel::<(Bytes, oneshot::Sender<Bytes>)>(WAITING_MAX);
+        let (sender, mut requests) = mpsc::channel::<(Bytes, oneshot::Sender<Bytes>)>(QUEUE_CAPACITY);
         tokio::spawn(async move {
             while let Some((payload, answer)) = requests.recv().await {
                 // The caller may have cancelled the request.
@@ -98,7 +98,7 @@ impl Passer {
     }
 }
 
-impl JobHandler<Passed> for Passer {
+impl JobHandler<Delegated> for DelegatingHandler {
     async fn request(&self, _: RequestContext, payload: Bytes) -> Result<Bytes, String> {
         let (answer, answered) = oneshot::channel();
         self.0.send((payload, answer)).await.map_err(|error| error.to_string())?;

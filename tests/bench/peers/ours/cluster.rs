@@ -20,12 +20,12 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Starts `controls` control nodes and a worker. If `directory` is given, the worker stores transferred
     /// files there.
-    pub(crate) fn start(controls: usize, folder: Option<&Path>) -> Result<Self, Failure> {
-        Self::start_as("control", controls, folder)
+    pub(crate) fn start(controls: usize, directory: Option<&Path>) -> Result<Self, Failure> {
+        Self::start_as("control", controls, directory)
     }
 
     /// Like [`Self::start`], but runs the control nodes in the given role.
-    pub(crate) fn start_as(role: &str, controls: usize, folder: Option<&Path>) -> Result<Self, Failure> {
+    pub(crate) fn start_as(role: &str, controls: usize, directory: Option<&Path>) -> Result<Self, Failure> {
         let secret = Secret::generate(&SystemEntropy::new()).expose();
         let expected = controls.to_string();
         let mut started: Vec<Helper> = Vec::with_capacity(controls);
@@ -34,8 +34,8 @@ impl Cluster {
             let name = format!("control-{number}");
             started.push(Helper::role(role, &[&secret, &name, &addresses, &expected])?);
         }
-        let folder = folder.map_or("-".into(), Path::to_string_lossy);
-        let worker = Helper::role("worker", &[&secret, &addresses(&started), &folder])?;
+        let directory = directory.map_or("-".into(), Path::to_string_lossy);
+        let worker = Helper::role("worker", &[&secret, &addresses(&started), &directory])?;
         let owner = worker.greeting.strip_prefix("control-").and_then(|number| number.parse().ok());
         let owner: usize = owner
             .filter(|owner| *owner < controls)
@@ -50,7 +50,7 @@ impl Cluster {
     }
 
     /// Returns the worker's owner and another control node, for direct and forwarded calls.
-    pub(crate) fn both_ways(&mut self) -> Result<(&mut Helper, &mut Helper), Failure> {
+    pub(crate) fn owner_and_other(&mut self) -> Result<(&mut Helper, &mut Helper), Failure> {
         let other = self.others.first_mut().ok_or("the cluster has only one control node")?;
         Ok((&mut self.owner, other))
     }

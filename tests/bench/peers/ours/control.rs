@@ -14,12 +14,12 @@ use phalanx::{ClusterEvent, Config, Control, EventContext, EventHandler, NodeId,
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-use super::class::{Load, NOTHING, Passed, Work};
-use super::{WORKER, files, pages, programs, records, stores, told};
+use super::class::{Delegated, FILLER, Load, Work};
+use super::{WORKER, control_builder, files, pages, programs, records, stores};
 use crate::Failure;
-use crate::client::{Caller, Client, closed_loop, each_millisecond, say, take_orders};
-use crate::content::{Content, Pace};
-use crate::order::{Figures, Order};
+use crate::client::{Caller, Client, closed_loop, each_millisecond, reply, serve_orders};
+use crate::content::{Content, RateLimiter};
+use crate::order::{Measurement, Order};
 
 /// How long the worker may take to become reachable.
 const WORKER_MAX: Duration = Duration::from_secs(30);
@@ -34,35 +34,35 @@ const CALL_BYTES: usize = 64;
 #[derive(Clone, Copy)]
 pub(crate) enum Callers {
     /// On the framework's runtime, as the baselines' callers share a runtime with their I/O.
-    Beside,
+    Framework,
     /// On the application's own tokio runtime.
     Elsewhere,
     /// On the framework's runtime, calling a handler that waits for another task.
-    Passing,
+    Delegating,
 }
 
 /// Starts a control node, prints its address as the greeting, and executes orders.
 pub(crate) async fn control(arguments: &[&str], config: Config, callers: Callers) -> Result<(), Failure> {
-    let (control, _) = told(arguments)?;
-    let heard = Heard::default();
-    let control = control.config(config).events::<Load>(heard.clone()).start().await?;
+    let (control, _) = control_builder(arguments)?;
+    let tracker = EventTracker::default();
+    let control = control.config(config).events::<Load>(tracker.clone()).start().await?;
     let worker = control.worker(WORKER.parse::<NodeId>()?);
     // Allocate the buffer before the greeting, so that it does not count towards the memory per worker.
     let content = Content::new();
-    say(&control.local_addr().to_string())?;
-    take_orders(Asker { worker, heard, content, callers, control }).await
+    reply(&control.local_addr().to_string())?;
+    serve_orders(ControlClient { worker, tracker, content, callers, control }).await
 }
 
 /// An event handler that wakes the caller that waits for a task's last event.
 #[derive(Clone, Default)]
-struct Heard {
+struct EventTracker {
     /// The waiting callers, keyed by the value of their task's last event.
     waiting: Arc<Mutex<BTreeMap<u64, oneshot::Sender<()>>>>,
     /// Whether any event was lost.
     has_missed: Arc<AtomicBool>,
 }
 
-impl Heard {
+impl EventTracker {
     fn wait(&self, number: u64) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner).insert(number, sender);
@@ -70,17 +70,17 @@ impl Heard {
     }
 }
 
-impl EventHandler<Load> for Heard {
+impl EventHandler<Load> for EventTracker {
     type State = ();
 
     async fn event(&self, _: &EventContext, (): &mut (), number: u64) {
-        if number == NOTHING {
+        if number == FILLER {
             return;
         }
-        let waits = self.waiting.lock().unwrap_or_else(PoisonError::into_inner).remove(&number);
-        if let Some(waits) = waits {
+        let waiter = self.waiting.lock().unwrap_or_else(PoisonError::into_inner).remove(&number);
+        if let Some(waiter) = waiter {
             // The caller may have stopped waiting.
-            let _ = waits.send(());
+            let _ = waiter.send(());
         }
     }
 
@@ -90,18 +90,18 @@ impl EventHandler<Load> for Heard {
 }
 
 #[derive(Clone)]
-struct Asker {
+struct ControlClient {
     worker: WorkerHandle,
-    heard: Heard,
+    tracker: EventTracker,
     content: Content,
     callers: Callers,
     /// The control node, which stops when dropped.
     control: Control,
 }
 
-impl Asker {
+impl ControlClient {
     /// Waits until the worker responds to a request.
-    async fn is_there(&self) -> Result<(), Failure> {
+    async fn wait_for_worker(&self) -> Result<(), Failure> {
         let deadline = Instant::now() + WORKER_MAX;
         while let Err(error) = self.worker.request::<Load>(Bytes::new()).await {
             if Instant::now() >= deadline {
@@ -112,13 +112,13 @@ impl Asker {
         Ok(())
     }
 
-    async fn taker(&self) -> Result<TaskHandle<Load>, Failure> {
-        self.is_there().await?;
-        Ok(self.worker.start::<Load>(Work::Take).await?)
+    async fn start_receiver(&self) -> Result<TaskHandle<Load>, Failure> {
+        self.wait_for_worker().await?;
+        Ok(self.worker.start::<Load>(Work::Receive).await?)
     }
 
-    async fn bulk(&self, bytes: u64, pace: Option<Pace>) -> Result<Figures, Failure> {
-        let task = self.taker().await?;
+    async fn bulk(&self, bytes: u64, pace: Option<RateLimiter>) -> Result<Measurement, Failure> {
+        let task = self.start_receiver().await?;
         let begin = Instant::now();
         let receipt = match pace {
             None => task.send(stream::iter(self.content.chunks(bytes).map(Ok::<_, Infallible>))).await?,
@@ -129,22 +129,23 @@ impl Asker {
         if receipt.bytes != bytes {
             return Err(format!("only {} of {bytes} bytes arrived", receipt.bytes).into());
         }
-        Ok(Figures { bytes: bytes as f64, seconds, ..Figures::default() })
+        Ok(Measurement { bytes: bytes as f64, seconds, ..Measurement::default() })
     }
 
     /// Measures calls during a bulk transfer. Fails if the worker's status changes meanwhile, for example
     /// because it is disconnected.
-    async fn beside(
+    async fn calls_during_bulk(
         &self,
         bytes: u64,
         bytes_per_second: u64,
         duration: Duration,
-    ) -> Result<Figures, Failure> {
-        self.is_there().await?;
+    ) -> Result<Measurement, Failure> {
+        self.wait_for_worker().await?;
         let mut events = self.control.subscribe();
         let caller = Requests::new(self, self.worker.clone());
         let me = self.clone();
-        let sending = tokio::spawn(async move { me.bulk(bytes, Some(Pace::new(bytes_per_second))).await });
+        let sending =
+            tokio::spawn(async move { me.bulk(bytes, Some(RateLimiter::new(bytes_per_second))).await });
         let calls = each_millisecond(self, caller, CALL_BYTES, duration).await;
         let bulk = sending.await??;
         while let Some(Some(event)) = events.next().now_or_never() {
@@ -152,13 +153,18 @@ impl Asker {
                 return Err(format!("the worker became {status:?} during the transfer").into());
             }
         }
-        Ok(Figures { bytes: bulk.bytes, seconds: bulk.seconds, ..calls })
+        Ok(Measurement { bytes: bulk.bytes, seconds: bulk.seconds, ..calls })
     }
 
-    async fn cycles(&self, concurrency: usize, events: u64, duration: Duration) -> Result<Figures, Failure> {
-        self.is_there().await?;
+    async fn cycles(
+        &self,
+        concurrency: usize,
+        events: u64,
+        duration: Duration,
+    ) -> Result<Measurement, Failure> {
+        self.wait_for_worker().await?;
         let next = Arc::new(AtomicU64::new(0));
-        let cycles = Cycles { worker: self.worker.clone(), heard: self.heard.clone(), events, next };
+        let cycles = Cycles { worker: self.worker.clone(), tracker: self.tracker.clone(), events, next };
         Ok(closed_loop(self, vec![cycles; concurrency], 0, duration).await)
     }
 }
@@ -166,7 +172,7 @@ impl Asker {
 /// Turns `chunks` into a rate-limited stream.
 fn paced(
     chunks: impl Iterator<Item = Bytes> + Send,
-    pace: Pace,
+    pace: RateLimiter,
 ) -> impl stream::Stream<Item = Result<Bytes, Infallible>> + Send {
     stream::unfold((chunks, pace), |(mut chunks, mut pace)| async move {
         let chunk = chunks.next()?;
@@ -175,38 +181,38 @@ fn paced(
     })
 }
 
-impl Client for Asker {
+impl Client for ControlClient {
     type Caller = Requests;
 
     async fn callers(&self, count: usize) -> Result<Vec<Requests>, Failure> {
-        self.is_there().await?;
+        self.wait_for_worker().await?;
         Ok(vec![Requests::new(self, self.worker.clone()); count])
     }
 
-    fn start<F>(&self, lane: F) -> impl Future<Output = Option<F::Output>> + Send
+    fn start<F>(&self, task: F) -> impl Future<Output = Option<F::Output>> + Send
     where
         F: Future<Output: Send + 'static> + Send + 'static,
     {
         match self.callers {
-            Callers::Beside | Callers::Passing => Either::Left(self.control.spawn(lane)),
+            Callers::Framework | Callers::Delegating => Either::Left(self.control.spawn(task)),
             Callers::Elsewhere => {
-                let lane = tokio::spawn(lane);
-                Either::Right(async move { lane.await.ok() })
+                let task = tokio::spawn(task);
+                Either::Right(async move { task.await.ok() })
             }
         }
     }
 
-    async fn more(&self, order: &Order) -> Result<Figures, Failure> {
+    async fn execute(&self, order: &Order) -> Result<Measurement, Failure> {
         match order {
             Order::Bulk { bytes } => self.bulk(*bytes, None).await,
-            Order::Beside { bytes, bytes_per_second, duration_ms } => {
-                self.beside(*bytes, *bytes_per_second, Duration::from_millis(*duration_ms)).await
+            Order::CallsDuringBulk { bytes, bytes_per_second, duration_ms } => {
+                self.calls_during_bulk(*bytes, *bytes_per_second, Duration::from_millis(*duration_ms)).await
             }
             Order::Cycles { concurrency, events, duration_ms } => {
                 self.cycles(*concurrency, *events, Duration::from_millis(*duration_ms)).await
             }
             Order::Starts { count } => {
-                self.is_there().await?;
+                self.wait_for_worker().await?;
                 programs::run_each(&self.worker, *count).await
             }
             Order::Sweep { workers, duration_ms } => {
@@ -219,15 +225,15 @@ impl Client for Asker {
             Order::Pages { duration_ms } => {
                 pages::load(&self.control, Duration::from_millis(*duration_ms)).await
             }
-            Order::Look { duration_ms } => {
-                pages::look(&self.control, Duration::from_millis(*duration_ms)).await
+            Order::Watch { duration_ms } => {
+                pages::watch(&self.control, Duration::from_millis(*duration_ms)).await
             }
-            Order::PutFolder { from, to } => {
-                self.is_there().await?;
-                files::put_folder(&self.worker, from, to).await
+            Order::PutDirectory { from, to } => {
+                self.wait_for_worker().await?;
+                files::put_directory(&self.worker, from, to).await
             }
             Order::PutEach { from, to } => {
-                self.is_there().await?;
+                self.wait_for_worker().await?;
                 files::put_each(&self.worker, from, to).await
             }
             Order::PutObjects { from, to } => stores::put_objects(&self.control, from, to).await,
@@ -239,7 +245,7 @@ impl Client for Asker {
             Order::Attach { .. } | Order::Rehome { .. } | Order::Taken { .. } => {
                 Err("only a process of workers supports this order".into())
             }
-            Order::Meet | Order::LoseOne | Order::Rest { .. } | Order::Memory => {
+            Order::Join | Order::LoseOne | Order::Idle { .. } | Order::Memory => {
                 Err("only a membership group supports this order".into())
             }
             Order::Messages { .. } => Err("only MQTT clients support this order".into()),
@@ -252,19 +258,19 @@ impl Client for Asker {
 #[derive(Clone)]
 struct Requests {
     worker: WorkerHandle,
-    are_passed: bool,
+    is_delegated: bool,
 }
 
 impl Requests {
-    fn new(asker: &Asker, worker: WorkerHandle) -> Self {
-        Self { worker, are_passed: matches!(asker.callers, Callers::Passing) }
+    fn new(client: &ControlClient, worker: WorkerHandle) -> Self {
+        Self { worker, is_delegated: matches!(client.callers, Callers::Delegating) }
     }
 }
 
 impl Caller for Requests {
     async fn call(&mut self, payload: Bytes) -> Result<(), Failure> {
-        let answer = match self.are_passed {
-            true => self.worker.request::<Passed>(payload.clone()).await?,
+        let answer = match self.is_delegated {
+            true => self.worker.request::<Delegated>(payload.clone()).await?,
             false => self.worker.request::<Load>(payload.clone()).await?,
         };
         if answer == payload { Ok(()) } else { Err("the response differs from the request".into()) }
@@ -282,7 +288,7 @@ impl Caller for Sweep {
     async fn call(&mut self, payload: Bytes) -> Result<(), Failure> {
         let turn = usize::try_from(self.next.fetch_add(1, Ordering::Relaxed))?;
         let worker = self.workers[turn % self.workers.len()].clone();
-        Requests { worker, are_passed: false }.call(payload).await
+        Requests { worker, is_delegated: false }.call(payload).await
     }
 }
 
@@ -290,7 +296,7 @@ impl Caller for Sweep {
 #[derive(Clone)]
 struct Cycles {
     worker: WorkerHandle,
-    heard: Heard,
+    tracker: EventTracker,
     events: u64,
     next: Arc<AtomicU64>,
 }
@@ -298,10 +304,10 @@ struct Cycles {
 impl Caller for Cycles {
     async fn call(&mut self, _: Bytes) -> Result<(), Failure> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
-        let told = self.heard.wait(number);
-        let task = self.worker.start::<Load>(Work::Tell { events: self.events, number }).await?;
-        told.await?;
-        if self.heard.has_missed.load(Ordering::Relaxed) {
+        let last_event = self.tracker.wait(number);
+        let task = self.worker.start::<Load>(Work::Emit { events: self.events, number }).await?;
+        last_event.await?;
+        if self.tracker.has_missed.load(Ordering::Relaxed) {
             return Err("events were lost because the worker's outbox overflowed".into());
         }
         Ok(task.stop(GRACE).await?)

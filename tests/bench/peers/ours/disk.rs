@@ -9,17 +9,17 @@ use phalanx::{Store, StoreError};
 /// A store with one file per value, prefixed with the worker's name. Writes need not be atomic, because the
 /// files are only read after the writing process has been killed.
 pub(super) struct Disk {
-    folder: PathBuf,
+    directory: PathBuf,
     worker: String,
 }
 
 impl Disk {
-    pub(super) fn new(folder: PathBuf, worker: &str) -> Self {
-        Self { folder, worker: worker.to_owned() }
+    pub(super) fn new(directory: PathBuf, worker: &str) -> Self {
+        Self { directory, worker: worker.to_owned() }
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.folder.join(format!("{}.{name}", self.worker))
+        self.directory.join(format!("{}.{name}", self.worker))
     }
 }
 

@@ -3,11 +3,15 @@
 use phalanx::WorkerHandle;
 
 use crate::Failure;
-use crate::order::Figures;
+use crate::order::Measurement;
 
 /// Sends a directory as one transfer.
 #[cfg(unix)]
-pub(super) async fn put_folder(worker: &WorkerHandle, from: &str, to: &str) -> Result<Figures, Failure> {
+pub(super) async fn put_directory(
+    worker: &WorkerHandle,
+    from: &str,
+    to: &str,
+) -> Result<Measurement, Failure> {
     use phalanx_drivers::files::FilesClient;
     let count = std::fs::read_dir(from)?.count();
     let begin = tokio::time::Instant::now();
@@ -17,7 +21,7 @@ pub(super) async fn put_folder(worker: &WorkerHandle, from: &str, to: &str) -> R
 
 /// Sends each file of a directory as a separate transfer, one at a time.
 #[cfg(unix)]
-pub(super) async fn put_each(worker: &WorkerHandle, from: &str, to: &str) -> Result<Figures, Failure> {
+pub(super) async fn put_each(worker: &WorkerHandle, from: &str, to: &str) -> Result<Measurement, Failure> {
     use phalanx_drivers::files::FilesClient;
     let client = FilesClient::new(worker.clone());
     let begin = tokio::time::Instant::now();
@@ -32,17 +36,17 @@ pub(super) async fn put_each(worker: &WorkerHandle, from: &str, to: &str) -> Res
 }
 
 #[cfg(unix)]
-fn figures(count: usize, bytes: u64, begin: tokio::time::Instant) -> Figures {
+fn figures(count: usize, bytes: u64, begin: tokio::time::Instant) -> Measurement {
     let seconds = begin.elapsed().as_secs_f64();
-    Figures { calls: count as f64, bytes: bytes as f64, seconds, ..Figures::default() }
+    Measurement { calls: count as f64, bytes: bytes as f64, seconds, ..Measurement::default() }
 }
 
 #[cfg(not(unix))]
-pub(super) async fn put_directory(_: &WorkerHandle, _: &str, _: &str) -> Result<Figures, Failure> {
+pub(super) async fn put_directory(_: &WorkerHandle, _: &str, _: &str) -> Result<Measurement, Failure> {
     Err("file transfers are only supported on Unix".into())
 }
 
 #[cfg(not(unix))]
-pub(super) async fn put_each(_: &WorkerHandle, _: &str, _: &str) -> Result<Figures, Failure> {
+pub(super) async fn put_each(_: &WorkerHandle, _: &str, _: &str) -> Result<Measurement, Failure> {
     Err("file transfers are only supported on Unix".into())
 }

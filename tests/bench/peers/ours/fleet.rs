@@ -5,19 +5,19 @@ use phalanx::{Secret, SystemEntropy};
 use super::cluster::addresses;
 use crate::Failure;
 use crate::helper::Helper;
-use crate::order::{Figures, Order};
+use crate::order::{Measurement, Order};
 
 /// The number of processes that host the workers.
 const HOSTS: usize = 4;
 
 /// The number of host processes for 50,000 workers. Each worker has one or two sockets, and a process may
 /// have 20,000 open files.
-const HOSTS_OF_MANY: usize = 8;
+const LARGE_FLEET_HOSTS: usize = 8;
 
 /// The control node and worker processes of a large cluster.
 pub(crate) struct Fleet {
     /// The suffix of the role names, which selects the heartbeat configuration.
-    pace: &'static str,
+    role_suffix: &'static str,
     secret: String,
     pub(crate) controls: Vec<Helper>,
     hosts: Vec<Helper>,
@@ -31,22 +31,22 @@ impl Fleet {
     }
 
     /// Like [`Self::start`], but with more host processes and heartbeats that are five times less frequent.
-    pub(crate) fn start_calm(controls: usize) -> Result<Self, Failure> {
-        Self::start_at(controls, HOSTS_OF_MANY, "-calm")
+    pub(crate) fn start_large(controls: usize) -> Result<Self, Failure> {
+        Self::start_at(controls, LARGE_FLEET_HOSTS, "-calm")
     }
 
-    fn start_at(controls: usize, hosts: usize, pace: &'static str) -> Result<Self, Failure> {
+    fn start_at(controls: usize, hosts: usize, role_suffix: &'static str) -> Result<Self, Failure> {
         let secret = Secret::generate(&SystemEntropy::new()).expose();
         let expected = controls.to_string();
         let mut started: Vec<Helper> = Vec::with_capacity(controls);
         for number in 0..controls {
             let name = format!("control-{number}");
             started.push(Helper::role(
-                &format!("control{pace}"),
+                &format!("control{role_suffix}"),
                 &[&secret, &name, &addresses(&started), &expected],
             )?);
         }
-        let mut fleet = Self { pace, secret, controls: started, hosts: Vec::new(), workers: 0 };
+        let mut fleet = Self { role_suffix, secret, controls: started, hosts: Vec::new(), workers: 0 };
         for number in 0..hosts {
             let host = fleet.host("-", number)?;
             fleet.hosts.push(host);
@@ -55,16 +55,16 @@ impl Fleet {
     }
 
     /// Starts a host process on its own loopback address, because one address has only 65,535 ports.
-    fn host(&self, folder: &str, number: usize) -> Result<Helper, Failure> {
-        let (role, listen) = (format!("workers{}", self.pace), format!("127.0.0.{}:0", number + 1));
-        Helper::role(&role, &[&self.secret, &addresses(&self.controls), folder, &listen])
+    fn host(&self, directory: &str, number: usize) -> Result<Helper, Failure> {
+        let (role, listen) = (format!("workers{}", self.role_suffix), format!("127.0.0.{}:0", number + 1));
+        Helper::role(&role, &[&self.secret, &addresses(&self.controls), directory, &listen])
     }
 
     /// Starts `count` workers and returns the seconds until all are ready.
     pub(crate) fn attach(&mut self, count: usize) -> Result<f64, Failure> {
         let each = count / self.hosts.len();
         for (number, host) in self.hosts.iter_mut().enumerate() {
-            host.tell(&Order::Attach { count: each, from: self.workers + number * each })?;
+            host.send(&Order::Attach { count: each, from: self.workers + number * each })?;
         }
         self.workers += each * self.hosts.len();
         slowest(&self.hosts)
@@ -72,24 +72,24 @@ impl Fleet {
 
     /// Starts `count` more workers, kills them, and restarts them with their stored state. Returns the time
     /// until all are ready again and the CPU time used on both ends.
-    pub(crate) fn reattach(&mut self, count: usize) -> Result<Figures, Failure> {
+    pub(crate) fn reattach(&mut self, count: usize) -> Result<Measurement, Failure> {
         let order = Order::Attach { count, from: self.workers };
-        let folder = tempfile::tempdir()?;
-        let folder = folder.path().to_string_lossy();
-        let mut first = self.host(&folder, self.hosts.len())?;
-        first.ask(&order)?;
+        let directory = tempfile::tempdir()?;
+        let directory = directory.path().to_string_lossy();
+        let mut first = self.host(&directory, self.hosts.len())?;
+        first.execute(&order)?;
         drop(first);
-        let mut second = self.host(&folder, self.hosts.len())?;
+        let mut second = self.host(&directory, self.hosts.len())?;
         let before_us = self.cpu_us() + second.cpu_us();
-        let figures = second.ask(&order)?;
-        Ok(Figures { cpu_us: self.cpu_us() + second.cpu_us() - before_us, ..figures })
+        let figures = second.execute(&order)?;
+        Ok(Measurement { cpu_us: self.cpu_us() + second.cpu_us() - before_us, ..figures })
     }
 
     /// Kills a control node and returns the seconds until each of its workers has a new owner.
     pub(crate) fn kill(&mut self, number: usize) -> Result<f64, Failure> {
         drop(self.controls.remove(number));
         for host in &mut self.hosts {
-            host.tell(&Order::Rehome { lost: format!("control-{number}") })?;
+            host.send(&Order::Rehome { lost: format!("control-{number}") })?;
         }
         slowest(&self.hosts)
     }
@@ -98,12 +98,12 @@ impl Fleet {
     pub(crate) fn join(&mut self) -> Result<f64, Failure> {
         let name = format!("control-{}", self.controls.len());
         let expected = (self.controls.len() + 1).to_string();
-        let role = format!("control{}", self.pace);
+        let role = format!("control{}", self.role_suffix);
         let joining = Helper::role(&role, &[&self.secret, &name, &addresses(&self.controls), &expected])?;
         self.controls.push(joining);
         let count = self.workers / self.hosts.len() / self.controls.len() * 9 / 10;
         for host in &mut self.hosts {
-            host.tell(&Order::Taken { count, by: name.clone() })?;
+            host.send(&Order::Taken { count, by: name.clone() })?;
         }
         slowest(&self.hosts)
     }
@@ -120,5 +120,5 @@ impl Fleet {
 }
 
 fn slowest(hosts: &[Helper]) -> Result<f64, Failure> {
-    hosts.iter().try_fold(0.0, |slowest: f64, host| Ok(slowest.max(host.answer()?.seconds)))
+    hosts.iter().try_fold(0.0, |slowest: f64, host| Ok(slowest.max(host.result()?.seconds)))
 }

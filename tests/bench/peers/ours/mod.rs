@@ -38,15 +38,15 @@ pub(super) fn over_udp() -> Config {
 }
 
 /// The factor by which intervals and timeouts are stretched so that one machine can run 50,000 workers.
-const CALM: u32 = 5;
+const SLOWDOWN: u32 = 5;
 
 /// Returns a configuration whose heartbeat intervals and timeouts are [`SLOWDOWN`] times the default.
-pub(super) fn calm() -> Config {
+pub(super) fn slow_heartbeats() -> Config {
     let mut config = Config::default();
-    config.jobs.beat_interval *= CALM;
-    config.jobs.silence_max *= CALM;
-    config.endpoint.worker_keep_alive_interval *= CALM;
-    config.endpoint.idle_timeout *= CALM;
+    config.jobs.beat_interval *= SLOWDOWN;
+    config.jobs.silence_max *= SLOWDOWN;
+    config.endpoint.worker_keep_alive_interval *= SLOWDOWN;
+    config.endpoint.idle_timeout *= SLOWDOWN;
     config
 }
 
@@ -59,7 +59,7 @@ const ROOT: &str = "data";
 
 /// Returns a control node's builder and its number of peers. `arguments` are the secret, the node name, the
 /// comma-separated peer addresses and the expected number of control nodes.
-fn told(arguments: &[&str]) -> Result<(ControlBuilder, usize), Failure> {
+fn control_builder(arguments: &[&str]) -> Result<(ControlBuilder, usize), Failure> {
     let [secret, name, addresses, expected] = arguments else {
         return Err("a control node needs a secret, a name, peer addresses and the cluster size".into());
     };

@@ -7,7 +7,7 @@ use phalanx::{Secret, SystemEntropy, WorkerHandle};
 use super::WORKER;
 use crate::Failure;
 use crate::helper::Helper;
-use crate::order::{Figures, Order};
+use crate::order::{Measurement, Order};
 
 /// The program to run. It does nothing, so only the cost of starting it is measured.
 const PROGRAM: &str = "true";
@@ -21,11 +21,11 @@ pub(crate) struct Runner {
 impl Runner {
     /// Starts both processes. The worker retains `logs` logs in `directory`, and runs that many programs to
     /// fill it.
-    pub(crate) fn start(folder: &Path, logs: usize) -> Result<Self, Failure> {
-        std::fs::create_dir(folder)?;
+    pub(crate) fn start(directory: &Path, logs: usize) -> Result<Self, Failure> {
+        std::fs::create_dir(directory)?;
         let secret = Secret::generate(&SystemEntropy::new()).expose();
         let control = Helper::role("control", &[&secret, "control-0", "", "1"])?;
-        let arguments = [&secret, &control.greeting, &*folder.to_string_lossy(), &logs.to_string()];
+        let arguments = [&secret, &control.greeting, &*directory.to_string_lossy(), &logs.to_string()];
         let worker = Helper::role("runner", &arguments)?;
         let mut runner = Self { control, worker };
         runner.run(logs)?;
@@ -33,11 +33,11 @@ impl Runner {
     }
 
     /// Runs `count` programs one after another. The CPU time includes the worker and all its child processes.
-    pub(crate) fn run(&mut self, count: usize) -> Result<Figures, Failure> {
+    pub(crate) fn run(&mut self, count: usize) -> Result<Measurement, Failure> {
         let cpu_us = |worker: &Helper| worker.cpu_us() + worker.children_cpu_us();
         let before_us = cpu_us(&self.worker);
-        let figures = self.control.ask(&Order::Starts { count })?;
-        Ok(Figures { cpu_us: cpu_us(&self.worker) - before_us, ..figures })
+        let figures = self.control.execute(&Order::Starts { count })?;
+        Ok(Measurement { cpu_us: cpu_us(&self.worker) - before_us, ..figures })
     }
 }
 
@@ -50,30 +50,31 @@ pub(crate) async fn runner(arguments: &[&str]) -> Result<(), Failure> {
     use phalanx::{NodeStatus, StaticPeers, Worker};
     use phalanx_drivers::process::{Policy, Process, Programs, Supervisor};
 
-    use super::class::{Load, Loader};
-    use crate::client::{input_ends, say};
+    use super::class::{Load, LoadHandler};
+    use crate::client::{reply, wait_for_stdin_eof};
 
-    let [secret, address, folder, logs] = arguments else {
+    let [secret, address, directory, logs] = arguments else {
         return Err(
             "a worker that runs programs needs a secret, an address, a directory and a log count".into()
         );
     };
-    let policy = Policy::new(*folder, Supervisor::ThisProgram).allow_program(PROGRAM).allow_root(*folder);
+    let policy =
+        Policy::new(*directory, Supervisor::ThisProgram).allow_program(PROGRAM).allow_root(*directory);
     let worker = Worker::builder(super::CLUSTER, secret.parse::<Secret>()?.worker_credential())
         .id(WORKER)
         .listen("127.0.0.1:0")
         .discover(StaticPeers::new([address.parse::<SocketAddr>()?]))
-        .job::<Load>(Loader)
+        .job::<Load>(LoadHandler)
         .job::<Process>(Programs::new(policy.logs_kept_max(logs.parse()?))?);
     let worker = worker.start().await?;
     worker.wait_for(NodeStatus::Ready).await;
-    say("ready")?;
-    input_ends().await
+    reply("ready")?;
+    wait_for_stdin_eof().await
 }
 
 /// Runs the program `count` times, waiting for each run to exit.
 #[cfg(target_os = "linux")]
-pub(super) async fn run_each(worker: &WorkerHandle, count: usize) -> Result<Figures, Failure> {
+pub(super) async fn run_each(worker: &WorkerHandle, count: usize) -> Result<Measurement, Failure> {
     use phalanx_drivers::process::{Run, run};
 
     let begin = tokio::time::Instant::now();
@@ -83,7 +84,7 @@ pub(super) async fn run_each(worker: &WorkerHandle, count: usize) -> Result<Figu
             return Err(format!("{PROGRAM} failed: {}", finished.exit).into());
         }
     }
-    Ok(Figures { calls: count as f64, seconds: begin.elapsed().as_secs_f64(), ..Figures::default() })
+    Ok(Measurement { calls: count as f64, seconds: begin.elapsed().as_secs_f64(), ..Measurement::default() })
 }
 
 #[cfg(not(target_os = "linux"))]
@@ -92,6 +93,6 @@ pub(crate) async fn runner(_: &[&str]) -> Result<(), Failure> {
 }
 
 #[cfg(not(target_os = "linux"))]
-pub(super) async fn run_each(_: &WorkerHandle, _: usize) -> Result<Figures, Failure> {
+pub(super) async fn run_each(_: &WorkerHandle, _: usize) -> Result<Measurement, Failure> {
     Err("running programs is only supported on Linux".into())
 }

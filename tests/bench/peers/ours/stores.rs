@@ -9,10 +9,10 @@ use tokio::time::Instant;
 
 use crate::Failure;
 use crate::helper::Helper;
-use crate::order::{Figures, Order};
+use crate::order::{Measurement, Order};
 
 /// The number of workers, which is also the number of replicas.
-const COPIES: u8 = 3;
+const REPLICAS: u8 = 3;
 
 /// The number of concurrent object writes, the same as in `phalanx data put -r`.
 const OBJECTS_AT_ONCE: usize = 1_024;
@@ -27,30 +27,30 @@ pub(crate) struct Stores {
 
 impl Stores {
     /// Starts the processes. Each worker gets a data directory in `parent`.
-    pub(crate) fn start(below: &Path) -> Result<Self, Failure> {
+    pub(crate) fn start(parent: &Path) -> Result<Self, Failure> {
         let secret = Secret::generate(&SystemEntropy::new()).expose();
         let control = Helper::role("control", &[&secret, "control-0", "", "1"])?;
         let workers = workers().map(|name| {
-            let folder = below.join(name.as_str());
-            std::fs::create_dir_all(&folder)?;
-            Helper::role("store", &[&secret, name.as_str(), &control.greeting, &folder.to_string_lossy()])
+            let directory = parent.join(name.as_str());
+            std::fs::create_dir_all(&directory)?;
+            Helper::role("store", &[&secret, name.as_str(), &control.greeting, &directory.to_string_lossy()])
         });
         let _workers = workers.collect::<Result<Vec<_>, _>>()?;
         Ok(Self { control, _workers })
     }
 
     /// Runs an order on the control node.
-    pub(crate) fn measure(&mut self, order: &Order) -> Result<Figures, Failure> {
-        self.control.ask(order)
+    pub(crate) fn measure(&mut self, order: &Order) -> Result<Measurement, Failure> {
+        self.control.execute(order)
     }
 }
 
 fn workers() -> impl Iterator<Item = NodeId> {
-    (0..COPIES).filter_map(|number| format!("store-{number}").parse().ok())
+    (0..REPLICAS).filter_map(|number| format!("store-{number}").parse().ok())
 }
 
 /// Stores every file of a directory as an object with a replica on each worker.
-pub(super) async fn put_objects(control: &Control, from: &str, to: &str) -> Result<Figures, Failure> {
+pub(super) async fn put_objects(control: &Control, from: &str, to: &str) -> Result<Measurement, Failure> {
     let set = set(control).await?;
     let files = std::fs::read_dir(from)?.collect::<Result<Vec<_>, _>>()?;
     let count = files.len();
@@ -70,7 +70,7 @@ pub(super) async fn set(control: &Control) -> Result<DataSet, Failure> {
     let sets = control.data_sets();
     let (set, name) = (control.data(SET)?, control.data(SET)?.name().clone());
     if sets.known(&name).is_none() {
-        sets.create(&name, DataPolicy::new(COPIES)).await?;
+        sets.create(&name, DataPolicy::new(REPLICAS)).await?;
         set.put("first", Bytes::from_static(b"it is there")).await?;
     }
     Ok(set)
@@ -78,7 +78,7 @@ pub(super) async fn set(control: &Control) -> Result<DataSet, Failure> {
 
 /// Sends a file or directory to every worker, as `phalanx cp` does.
 #[cfg(unix)]
-pub(super) async fn fan_out(control: &Control, from: &str, to: &str) -> Result<Figures, Failure> {
+pub(super) async fn fan_out(control: &Control, from: &str, to: &str) -> Result<Measurement, Failure> {
     let workers: Vec<_> = workers().map(|name| control.worker(name)).collect();
     let begin = Instant::now();
     let sent = phalanx_drivers::files::put_many(&workers, from, super::ROOT, to).await?;
@@ -87,11 +87,11 @@ pub(super) async fn fan_out(control: &Control, from: &str, to: &str) -> Result<F
 }
 
 #[cfg(not(unix))]
-pub(super) async fn fan_out(_: &Control, _: &str, _: &str) -> Result<Figures, Failure> {
+pub(super) async fn fan_out(_: &Control, _: &str, _: &str) -> Result<Measurement, Failure> {
     Err("file transfers are only supported on Unix".into())
 }
 
-fn figures(count: usize, bytes: u64, begin: Instant) -> Figures {
+fn figures(count: usize, bytes: u64, begin: Instant) -> Measurement {
     let seconds = begin.elapsed().as_secs_f64();
-    Figures { calls: count as f64, bytes: bytes as f64, seconds, ..Figures::default() }
+    Measurement { calls: count as f64, bytes: bytes as f64, seconds, ..Measurement::default() }
 }

@@ -4,13 +4,14 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use phalanx::{
-    Copies, DataServer, DepotConfig, NodeStatus, Secret, StaticPeers, SystemWallClock, WallClock, Worker,
+    Copies, DataServer, NodeStatus, ReplicaStoreConfig, Secret, StaticPeers, SystemWallClock, WallClock,
+    Worker,
 };
 
-use super::class::{Load, Loader, Passed, Passer};
+use super::class::{Delegated, DelegatingHandler, Load, LoadHandler};
 use super::{CLUSTER, WORKER};
 use crate::Failure;
-use crate::client::{input_ends, say};
+use crate::client::{reply, wait_for_stdin_eof};
 
 /// The storage limit of one worker. It must fit all rounds, because deleted objects are kept for a day.
 const DATA_BYTES_MAX: u64 = 64 << 30;
@@ -18,7 +19,7 @@ const DATA_BYTES_MAX: u64 = 64 << 30;
 /// Runs the worker and prints its owner's name as the greeting. `arguments` are the secret, the
 /// comma-separated control node addresses, and a directory for files or `-`.
 pub(crate) async fn worker(arguments: &[&str]) -> Result<(), Failure> {
-    let [secret, addresses, folder] = arguments else {
+    let [secret, addresses, directory] = arguments else {
         return Err("a worker needs a secret, control node addresses and a directory".into());
     };
     let secret: Secret = secret.parse()?;
@@ -27,26 +28,26 @@ pub(crate) async fn worker(arguments: &[&str]) -> Result<(), Failure> {
         .id(WORKER)
         .listen("127.0.0.1:0")
         .discover(StaticPeers::new(addresses))
-        .job::<Load>(Loader)
-        .job::<Passed>(Passer::start());
-    let worker = with_files(builder, folder)?.start().await?;
+        .job::<Load>(LoadHandler)
+        .job::<Delegated>(DelegatingHandler::start());
+    let worker = with_files(builder, directory)?.start().await?;
     worker.wait_for(NodeStatus::Ready).await;
     let owner = worker.owner().ok_or("the worker has no owner")?;
-    say(owner.as_str())?;
-    input_ends().await
+    reply(owner.as_str())?;
+    wait_for_stdin_eof().await
 }
 
 /// Runs a worker that stores files and objects. `arguments` are the secret, the worker's name, the control
 /// node's address and the data directory.
 pub(crate) async fn store(arguments: &[&str]) -> Result<(), Failure> {
-    let [secret, name, address, folder] = arguments else {
+    let [secret, name, address, directory] = arguments else {
         return Err("a storage worker needs a secret, a name, an address and a directory".into());
     };
-    let (secret, folder) = (secret.parse::<Secret>()?, Path::new(folder));
-    let root = folder.join(super::ROOT);
+    let (secret, directory) = (secret.parse::<Secret>()?, Path::new(directory));
+    let root = directory.join(super::ROOT);
     std::fs::create_dir_all(&root)?;
-    let config = DepotConfig { cluster: CLUSTER.to_owned(), bytes_max: DATA_BYTES_MAX };
-    let data = DataServer::open(folder.join("objects"), config, || SystemWallClock.unix_ms())?;
+    let config = ReplicaStoreConfig { cluster: CLUSTER.to_owned(), bytes_max: DATA_BYTES_MAX };
+    let data = DataServer::open(directory.join("objects"), config, || SystemWallClock.unix_ms())?;
     let builder = Worker::builder(CLUSTER, secret.worker_credential())
         .id(name)
         .listen("127.0.0.1:0")
@@ -54,17 +55,17 @@ pub(crate) async fn store(arguments: &[&str]) -> Result<(), Failure> {
         .job::<Copies>(data);
     let worker = with_files(builder, &root.to_string_lossy())?.start().await?;
     worker.wait_for(NodeStatus::Ready).await;
-    say("ready")?;
-    input_ends().await
+    reply("ready")?;
+    wait_for_stdin_eof().await
 }
 
 #[cfg(unix)]
-fn with_files(builder: phalanx::WorkerBuilder, folder: &str) -> Result<phalanx::WorkerBuilder, Failure> {
+fn with_files(builder: phalanx::WorkerBuilder, directory: &str) -> Result<phalanx::WorkerBuilder, Failure> {
     use phalanx_drivers::files::{Access, FileServer, Files, FilesPolicy};
-    if folder == "-" {
+    if directory == "-" {
         return Ok(builder);
     }
-    let policy = FilesPolicy::new().root(super::ROOT, folder, Access::ReadWrite);
+    let policy = FilesPolicy::new().root(super::ROOT, directory, Access::ReadWrite);
     Ok(builder.job::<Files>(FileServer::open(&policy)?))
 }
 

@@ -13,11 +13,11 @@ use phalanx::{
 use tokio::time::{Instant, sleep, timeout};
 
 use super::CLUSTER;
-use super::class::{Load, Loader};
+use super::class::{Load, LoadHandler};
 use super::disk::Disk;
 use crate::Failure;
-use crate::client::{Client, Nobody, say, take_orders};
-use crate::order::{Figures, Order};
+use crate::client::{Client, NoCaller, reply, serve_orders};
+use crate::order::{Measurement, Order};
 
 /// The number of workers that connect concurrently. Unlike workers on separate machines, they compete for the
 /// CPU.
@@ -28,12 +28,12 @@ const ATTACH_MAX: Duration = Duration::from_secs(240);
 
 /// How often to poll the workers' owners. Polling thousands of workers takes a millisecond or more of CPU
 /// time away from the control nodes.
-const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Executes orders that start and monitor workers. `arguments` are the secret, the comma-separated control
 /// node addresses, a directory for persistent state or `-`, and the listen address.
 pub(crate) async fn workers(arguments: &[&str], config: Config) -> Result<(), Failure> {
-    let [secret, addresses, folder, listen] = arguments else {
+    let [secret, addresses, directory, listen] = arguments else {
         return Err(
             "a worker host needs a secret, control node addresses, a directory and a listen address".into()
         );
@@ -41,13 +41,13 @@ pub(crate) async fn workers(arguments: &[&str], config: Config) -> Result<(), Fa
     let secret: Secret = secret.parse()?;
     let addresses = addresses.split(',').map(str::parse).collect::<Result<Vec<SocketAddr>, _>>()?;
     // All workers share one thread pool for their handlers.
-    let environment = Environment::real()?.with_meter(AtRest(SystemMeter::new().measure()));
-    say("ready")?;
-    let folder = (*folder != "-").then(|| folder.into());
-    take_orders(Workers {
+    let environment = Environment::real()?.with_meter(FixedMeter(SystemMeter::new().measure()));
+    reply("ready")?;
+    let directory = (*directory != "-").then(|| directory.into());
+    serve_orders(Workers {
         credential: secret.worker_credential(),
         addresses,
-        folder,
+        directory,
         environment,
         config,
         listen: (*listen).to_owned(),
@@ -59,7 +59,7 @@ pub(crate) async fn workers(arguments: &[&str], config: Config) -> Result<(), Fa
 struct Workers {
     credential: WorkerCredential,
     addresses: Vec<SocketAddr>,
-    folder: Option<PathBuf>,
+    directory: Option<PathBuf>,
     environment: Environment,
     config: Config,
     listen: String,
@@ -70,8 +70,8 @@ impl Workers {
     /// Starts one worker and waits until it is ready.
     async fn start(&self, number: usize) -> Result<Worker, Failure> {
         let name = format!("worker-{number}");
-        let environment = match &self.folder {
-            Some(folder) => self.environment.clone().with_store(Disk::new(folder.clone(), &name)),
+        let environment = match &self.directory {
+            Some(directory) => self.environment.clone().with_store(Disk::new(directory.clone(), &name)),
             None => self.environment.clone().with_store(MemoryStore::default()),
         };
         let worker = Worker::builder(CLUSTER, self.credential.clone())
@@ -80,7 +80,7 @@ impl Workers {
             .config(self.config.clone())
             .discover(StaticPeers::new(self.addresses.clone()))
             .environment(environment)
-            .job::<Load>(Loader);
+            .job::<Load>(LoadHandler);
         let worker = Box::pin(worker.start()).await?;
         let ready = timeout(ATTACH_MAX, worker.wait_for(NodeStatus::Ready)).await;
         ready.map_err(|_| "timed out waiting for a worker to become ready")?;
@@ -88,29 +88,33 @@ impl Workers {
     }
 
     /// Starts `count` workers, numbered from `from`, and waits until all are ready.
-    async fn attach(&self, count: usize, from: usize) -> Result<Figures, Failure> {
+    async fn attach(&self, count: usize, from: usize) -> Result<Measurement, Failure> {
         let begin = Instant::now();
         let starting = stream::iter(from..from + count).map(|number| self.start(number));
         let started: Vec<Worker> = starting.buffer_unordered(ATTACHING_MAX).try_collect().await?;
         self.workers.lock().unwrap_or_else(PoisonError::into_inner).extend(started);
         let seconds = begin.elapsed().as_secs_f64();
-        Ok(Figures { calls: count as f64, seconds, ..Figures::default() })
+        Ok(Measurement { calls: count as f64, seconds, ..Measurement::default() })
     }
 
     /// Waits until `count` workers (all if `None`) have an owner for which `matches` returns `true`.
-    async fn owned(&self, count: Option<usize>, by: impl Fn(&str) -> bool) -> Result<Figures, Failure> {
+    async fn owned(
+        &self,
+        count: Option<usize>,
+        matches: impl Fn(&str) -> bool,
+    ) -> Result<Measurement, Failure> {
         let begin = Instant::now();
         loop {
             let (all, owned) = {
                 let workers = self.workers.lock().unwrap_or_else(PoisonError::into_inner);
                 let owners = workers.iter().filter_map(Worker::owner);
-                (workers.len(), owners.filter(|owner| by(owner.as_str())).count())
+                (workers.len(), owners.filter(|owner| matches(owner.as_str())).count())
             };
             if owned >= count.unwrap_or(all) {
-                return Ok(Figures {
+                return Ok(Measurement {
                     calls: 1.0,
                     seconds: begin.elapsed().as_secs_f64(),
-                    ..Figures::default()
+                    ..Measurement::default()
                 });
             }
             if begin.elapsed() > ATTACH_MAX {
@@ -118,19 +122,19 @@ impl Workers {
                     format!("timed out: only {owned} of {all} workers have the expected owner").into()
                 );
             }
-            sleep(LOOK_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
 
 impl Client for Workers {
-    type Caller = Nobody;
+    type Caller = NoCaller;
 
-    async fn callers(&self, _: usize) -> Result<Vec<Nobody>, Failure> {
+    async fn callers(&self, _: usize) -> Result<Vec<NoCaller>, Failure> {
         Err("workers do not make calls".into())
     }
 
-    async fn more(&self, order: &Order) -> Result<Figures, Failure> {
+    async fn execute(&self, order: &Order) -> Result<Measurement, Failure> {
         match order {
             Order::Attach { count, from } => self.attach(*count, *from).await,
             Order::Rehome { lost } => self.owned(None, |owner| owner != lost).await,
@@ -142,9 +146,9 @@ impl Client for Workers {
 
 /// A meter that always reports the machine's load at startup. With real measurements, every worker would
 /// report each load change that the others cause. Idle workers on separate machines would report none.
-struct AtRest(Metrics);
+struct FixedMeter(Metrics);
 
-impl Meter for AtRest {
+impl Meter for FixedMeter {
     fn measure(&self) -> Metrics {
         self.0
     }

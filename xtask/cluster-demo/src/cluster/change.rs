@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::board::Board;
+use super::state::ClusterState;
 use crate::protocol::Moves;
 
 /// The maximum number of changes to record; later ones are dropped. More than the report page can show.
@@ -22,7 +22,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    pub(crate) fn word(self) -> &'static str {
+    pub(crate) fn verb(self) -> &'static str {
         match self {
             Kind::Joined => "joined",
             Kind::Left => "left",
@@ -63,7 +63,7 @@ pub(crate) struct Snapshot {
 
 /// A change after which the cluster has not settled yet.
 #[derive(Debug)]
-struct Open {
+struct PendingChange {
     change: Change,
     at: Duration,
     placed: BTreeMap<String, String>,
@@ -75,29 +75,29 @@ struct Open {
 pub(crate) struct Changes {
     pub(crate) settled: Vec<Change>,
     pub(crate) snapshots: Vec<Snapshot>,
-    open: Option<Open>,
+    pending: Option<PendingChange>,
 }
 
 impl Changes {
-    pub(crate) fn snapshot(&mut self, label: &str, board: &Board) {
+    pub(crate) fn snapshot(&mut self, label: &str, cluster: &ClusterState) {
         if self.snapshots.len() > CHANGES_MAX {
             return;
         }
         let mut workers: BTreeMap<String, usize> =
-            board.controls.iter().map(|control| (control.clone(), 0)).collect();
-        for host in board.placed().into_values() {
+            cluster.controls.iter().map(|control| (control.clone(), 0)).collect();
+        for host in cluster.placed().into_values() {
             *workers.entry(host).or_default() += 1;
         }
-        self.snapshots.push(Snapshot { label: label.to_owned(), shares: board.shares(), workers });
+        self.snapshots.push(Snapshot { label: label.to_owned(), shares: cluster.shares(), workers });
     }
 
     /// Starts measuring a change. Must be called before `node` is removed from the cluster state. A previous
     /// change that has not settled is recorded without measurements.
-    pub(crate) fn begin(&mut self, at: Duration, kind: Kind, node: &str, board: &mut Board) {
-        if let Some(open) = self.open.take() {
-            self.keep(open.change);
+    pub(crate) fn begin(&mut self, at: Duration, kind: Kind, node: &str, cluster: &mut ClusterState) {
+        if let Some(pending) = self.pending.take() {
+            self.record(pending.change);
         }
-        board.clear_moves();
+        cluster.clear_moves();
         let change = Change {
             kind,
             node: node.to_owned(),
@@ -106,29 +106,30 @@ impl Changes {
             workers: None,
             partitions: None,
         };
-        self.open = Some(Open { change, at, placed: board.placed(), hosted: board.hosted_by(node) });
+        self.pending =
+            Some(PendingChange { change, at, placed: cluster.placed(), hosted: cluster.hosted_by(node) });
     }
 
     /// Records that the pending change has settled, and returns it.
-    pub(crate) fn finish(&mut self, at: Duration, board: &Board) -> Option<Change> {
-        let Open { mut change, at: begun_at, placed, hosted } = self.open.take()?;
-        let after = board.placed();
+    pub(crate) fn finish(&mut self, at: Duration, cluster: &ClusterState) -> Option<Change> {
+        let PendingChange { mut change, at: begun_at, placed, hosted } = self.pending.take()?;
+        let after = cluster.placed();
         let stayed = |worker: &String, host: &String| after.get(worker).is_some_and(|now| now == host);
-        let living = || placed.iter().filter(|(worker, _)| after.contains_key(*worker));
+        let surviving = || placed.iter().filter(|(worker, _)| after.contains_key(*worker));
         let ideal = match change.kind {
-            Kind::Joined => living().filter(|(worker, _)| stayed(worker, &change.node)).count(),
-            Kind::Left | Kind::Killed => living().filter(|(worker, _)| hosted.contains(*worker)).count(),
+            Kind::Joined => surviving().filter(|(worker, _)| stayed(worker, &change.node)).count(),
+            Kind::Left | Kind::Killed => surviving().filter(|(worker, _)| hosted.contains(*worker)).count(),
         };
-        let moved = living().filter(|(worker, host)| !stayed(worker, host)).count();
+        let moved = surviving().filter(|(worker, host)| !stayed(worker, host)).count();
         change.workers = Some(WorkerMoves { moved, ideal });
-        change.partitions = Some(board.moves(&change.node));
+        change.partitions = Some(cluster.moves(&change.node));
         change.settled_s = Some((at - begun_at).as_secs_f64());
-        self.snapshot(&format!("{} {}", change.node, change.kind.word()), board);
-        self.keep(change.clone());
+        self.snapshot(&format!("{} {}", change.node, change.kind.verb()), cluster);
+        self.record(change.clone());
         Some(change)
     }
 
-    fn keep(&mut self, change: Change) {
+    fn record(&mut self, change: Change) {
         if self.settled.len() < CHANGES_MAX {
             self.settled.push(change);
         }
@@ -145,33 +146,33 @@ mod tests {
     use super::*;
     use crate::protocol::Notice;
 
-    fn host(board: &mut Board, control: &str, worker: &str, hosted: bool) {
+    fn host(cluster: &mut ClusterState, control: &str, worker: &str, hosted: bool) {
         let notice = Notice::Worker { worker: worker.into(), status: NodeStatus::Ready, hosted };
-        board.handle(Instant::now(), control, notice);
+        cluster.handle(Instant::now(), control, notice);
     }
 
     #[test]
-    fn moves_are_set_against_those_that_nobody_could_spare() {
-        let mut board = Board::new(Instant::now());
-        board.controls.extend(["c1".to_owned(), "c2".to_owned()]);
+    fn moves_are_compared_with_the_minimum() {
+        let mut cluster = ClusterState::new(Instant::now());
+        cluster.controls.extend(["c1".to_owned(), "c2".to_owned()]);
         for (worker, control) in [("w1", "c1"), ("w2", "c1"), ("w3", "c2")] {
-            board.workers.insert(worker.to_owned());
-            host(&mut board, control, worker, true);
+            cluster.workers.insert(worker.to_owned());
+            host(&mut cluster, control, worker, true);
         }
         let mut changes = Changes::default();
-        changes.begin(Duration::from_secs(1), Kind::Joined, "c3", &mut board);
-        board.controls.insert("c3".to_owned());
+        changes.begin(Duration::from_secs(1), Kind::Joined, "c3", &mut cluster);
+        cluster.controls.insert("c3".to_owned());
         // One worker moves to the new node, and one moves needlessly between the old nodes.
         for (worker, from, to) in [("w1", "c1", "c3"), ("w2", "c1", "c2")] {
-            host(&mut board, from, worker, false);
-            host(&mut board, to, worker, true);
+            host(&mut cluster, from, worker, false);
+            host(&mut cluster, to, worker, true);
         }
-        let joined = changes.finish(Duration::from_secs(3), &board).unwrap();
+        let joined = changes.finish(Duration::from_secs(3), &cluster).unwrap();
         assert_eq!(joined.workers, Some(WorkerMoves { moved: 2, ideal: 1 }));
         assert_eq!(joined.settled_s, Some(2.0));
-        changes.begin(Duration::from_secs(4), Kind::Killed, "c2", &mut board);
-        board.control_gone("c2");
-        changes.begin(Duration::from_secs(5), Kind::Killed, "c1", &mut board);
+        changes.begin(Duration::from_secs(4), Kind::Killed, "c2", &mut cluster);
+        cluster.control_gone("c2");
+        changes.begin(Duration::from_secs(5), Kind::Killed, "c1", &mut cluster);
         assert_eq!(
             changes.settled.last().unwrap().workers,
             None,

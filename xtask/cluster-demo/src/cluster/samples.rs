@@ -13,7 +13,7 @@ const OPEN_MAX: usize = 100_000;
 
 /// The histogram's resolution. Each value below this has its own bucket, and each power of two above it is
 /// split into this many buckets, which keeps the error below 1 %.
-const FINE: u64 = 128;
+const SUB_BUCKETS: u64 = 128;
 
 /// The request statistics of one second.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
@@ -42,8 +42,8 @@ impl Samples {
     /// demo started.
     pub(crate) fn add(&mut self, at: Duration, latencies_us: &[u64], failed: u64) {
         self.tick(at);
-        let room = OPEN_MAX - self.open.len();
-        self.open.extend(latencies_us.iter().take(room));
+        let capacity = OPEN_MAX - self.open.len();
+        self.open.extend(latencies_us.iter().take(capacity));
         self.open_failed += failed;
         latencies_us.iter().for_each(|latency| self.all.add(*latency));
     }
@@ -106,20 +106,20 @@ impl Latencies {
 }
 
 fn bucket_of(value: u64) -> usize {
-    if value < FINE {
+    if value < SUB_BUCKETS {
         return value as usize;
     }
-    let shift = value.ilog2() - FINE.ilog2();
-    (FINE * u64::from(shift) + (value >> shift)) as usize
+    let shift = value.ilog2() - SUB_BUCKETS.ilog2();
+    (SUB_BUCKETS * u64::from(shift) + (value >> shift)) as usize
 }
 
 fn largest_of(bucket: usize) -> u64 {
     let bucket = bucket as u64;
-    if bucket < FINE {
+    if bucket < SUB_BUCKETS {
         return bucket;
     }
-    let shift = bucket / FINE - 1;
-    let start = (bucket - FINE * shift) << shift;
+    let shift = bucket / SUB_BUCKETS - 1;
+    let start = (bucket - SUB_BUCKETS * shift) << shift;
     start + ((1 << shift) - 1)
 }
 
@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn percentiles_are_values_that_were_there() {
+    fn percentiles_are_recorded_values() {
         assert_eq!(percentile(&[], 99), 0);
         assert_eq!(percentile(&[7], 50), 7);
         let hundred: Vec<u64> = (1..=100).collect();
@@ -137,10 +137,10 @@ mod tests {
     }
 
     #[test]
-    fn buckets_are_right_within_one_percent() {
+    fn buckets_are_accurate_to_one_percent() {
         for value in (0..20_000_u64).chain([1 << 20, (1 << 40) + 12_345]) {
-            let said = largest_of(bucket_of(value));
-            assert!(said >= value && (said - value) * 100 <= value, "{value}: {said}");
+            let estimate = largest_of(bucket_of(value));
+            assert!(estimate >= value && (estimate - value) * 100 <= value, "{value}: {estimate}");
         }
         let mut latencies = Latencies::default();
         assert_eq!(latencies.percentile(99), 0);
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn quiet_seconds_are_there_too_and_old_ones_go() {
+    fn idle_seconds_are_recorded_and_old_ones_are_dropped() {
         let mut samples = Samples::default();
         samples.add(Duration::from_millis(100), &[10, 20, 30], 1);
         samples.add(Duration::from_millis(2_500), &[5], 0);

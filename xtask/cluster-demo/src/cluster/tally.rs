@@ -100,22 +100,22 @@ impl Tally {
 
     /// Returns the number of tasks on `workers` whose end has not been handled.
     pub(crate) fn unended(&self, workers: &BTreeSet<String>) -> usize {
-        self.of(workers).filter(|task| task.end.is_none()).count()
+        self.tasks_on(workers).filter(|task| task.end.is_none()).count()
     }
 
     /// Returns the number of tasks on `workers` whose end has been handled.
     pub(crate) fn ended(&self, workers: &BTreeSet<String>) -> usize {
         let forgotten = self.forgotten.iter().filter(|(worker, _)| workers.contains(*worker));
         forgotten.map(|(_, count)| count).sum::<usize>()
-            + self.of(workers).filter(|task| task.end.is_some()).count()
+            + self.tasks_on(workers).filter(|task| task.end.is_some()).count()
     }
 
     /// Returns the number of events that were never handled, over the ended tasks on `workers`.
     pub(crate) fn missing(&self, workers: &BTreeSet<String>) -> u64 {
-        self.of(workers).map(Task::missing).sum()
+        self.tasks_on(workers).map(Task::missing).sum()
     }
 
-    fn of(&self, workers: &BTreeSet<String>) -> impl Iterator<Item = &Task> {
+    fn tasks_on(&self, workers: &BTreeSet<String>) -> impl Iterator<Item = &Task> {
         self.tasks.values().filter(|task| workers.contains(&task.worker))
     }
 }
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_may_come_twice_only_around_a_crash() {
+    fn event_may_repeat_only_after_a_crash() {
         let mut tally = Tally::default();
         assert_eq!(tally.handle("c1", handled("t", 1, false)), Seen::First);
         assert_eq!(tally.handle("c2", handled("t", 1, false)), Seen::Twice);
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hole_is_missed_and_an_end_is_waited_for() {
+    fn missing_events_and_unended_tasks_are_counted() {
         let (mut tally, workers) = (Tally::default(), BTreeSet::from(["w".to_owned()]));
         tally.handle("c1", handled("t", 1, false));
         assert_eq!((tally.unended(&workers), tally.missing(&workers)), (1, 0));
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_forgotten_still_counts_unless_it_has_a_hole() {
+    fn evicted_tasks_still_count_and_tasks_with_gaps_are_kept() {
         let (mut tally, workers) = (Tally::default(), BTreeSet::from(["w".to_owned()]));
         tally.handle("c1", handled("with a hole", 2, true));
         for number in 0..ENDED_MAX + 10 {

@@ -10,7 +10,7 @@ use phalanx::Entropy;
 const PORTS: Range<u16> = 10_000..32_768;
 
 /// The number of random ports to try per requested address.
-const LOOKS_MAX: usize = 100;
+const ATTEMPTS_MAX: usize = 100;
 
 /// Returns `count` distinct loopback addresses whose ports are free for both UDP and TCP.
 ///
@@ -20,7 +20,7 @@ pub(super) fn free_addresses(count: usize, entropy: &impl Entropy) -> std::io::R
     let mut found = Vec::new();
     // Keep each port bound until all are found, so that none is picked twice.
     let mut held = Vec::new();
-    for _ in 0..count.saturating_mul(LOOKS_MAX) {
+    for _ in 0..count.saturating_mul(ATTEMPTS_MAX) {
         if found.len() == count {
             break;
         }
@@ -32,11 +32,11 @@ pub(super) fn free_addresses(count: usize, entropy: &impl Entropy) -> std::io::R
         }
     }
     if found.len() < count {
-        let complaint = format!(
+        let message = format!(
             "too few free ports between {} and {}: stop other programs that use them",
             PORTS.start, PORTS.end
         );
-        return Err(std::io::Error::new(std::io::ErrorKind::AddrInUse, complaint));
+        return Err(std::io::Error::new(std::io::ErrorKind::AddrInUse, message));
     }
     Ok(found)
 }
@@ -50,9 +50,9 @@ mod tests {
     use super::*;
 
     /// An entropy source that yields each port three times before it moves to the next.
-    struct Slow(std::sync::atomic::AtomicU64);
+    struct RepeatingEntropy(std::sync::atomic::AtomicU64);
 
-    impl Entropy for Slow {
+    impl Entropy for RepeatingEntropy {
         fn fill(&self, bytes: &mut [u8]) {
             let drawn = self.0.fetch_add(1, std::sync::atomic::Ordering::Relaxed) / 3;
             bytes.copy_from_slice(&drawn.to_le_bytes());
@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn each_address_is_another_one_that_no_socket_gets_by_chance() {
+    fn addresses_are_distinct_and_not_ephemeral() {
         let found = free_addresses(50, &SystemEntropy::new()).unwrap();
         let ports: BTreeSet<u16> =
             found.iter().map(|address| address.parse::<SocketAddr>().unwrap().port()).collect();
@@ -71,8 +71,8 @@ mod tests {
     }
 
     #[test]
-    fn a_port_that_is_taken_is_passed_over() {
-        let draws = || Slow(std::sync::atomic::AtomicU64::new(3 * 4_321));
+    fn port_in_use_is_skipped() {
+        let draws = || RepeatingEntropy(std::sync::atomic::AtomicU64::new(3 * 4_321));
         let first = free_addresses(1, &draws()).unwrap();
         // If this fails, another program has taken the port, which serves the test equally well.
         let _taken = TcpListener::bind(&first[0]);

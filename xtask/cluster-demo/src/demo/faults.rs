@@ -6,15 +6,15 @@ use std::time::{Duration, Instant};
 
 use super::{Demo, Leave, millis, now};
 use crate::AnyError;
-use crate::cluster::{Awaited, Kind};
+use crate::cluster::{Condition, Kind};
 use crate::protocol::Order;
 use crate::report::{JoinedControl, JoinedWorker, KilledControl, KilledWorker, LeftControl};
 
 /// How long to wait for the victim to have a file in flight before it is killed anyway.
-const MOMENT: Duration = Duration::from_secs(5);
+const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long to wait after a change for the last request results to be reported.
-const AFTERMATH: Duration = Duration::from_secs(1);
+const REPORT_DELAY: Duration = Duration::from_secs(1);
 
 /// Returns the counts that have increased from `before` to `now`, with their increase.
 fn since(before: &BTreeMap<String, u64>, now: &BTreeMap<String, u64>) -> BTreeMap<String, u64> {
@@ -26,23 +26,23 @@ fn since(before: &BTreeMap<String, u64>, now: &BTreeMap<String, u64>) -> BTreeMa
 impl Demo {
     /// Returns the available control node that hosts the most workers.
     pub(crate) fn busiest_control(&self) -> Option<String> {
-        self.board.fit_controls().max_by_key(|control| self.board.hosted_by(control).len()).cloned()
+        self.cluster.available_controls().max_by_key(|control| self.cluster.hosted_by(control).len()).cloned()
     }
 
     /// Returns a worker that has a file in flight, or any worker if none has.
     pub(crate) fn busy_worker(&self) -> Option<String> {
-        let mut flights = self.work.flights().map(|flight| &flight.worker);
-        let busy = flights.find(|worker| self.board.workers.contains(*worker));
-        busy.or_else(|| self.board.workers.first()).cloned()
+        let mut workers = self.work.in_flight().map(|flight| &flight.worker);
+        let busy = workers.find(|worker| self.cluster.workers.contains(*worker));
+        busy.or_else(|| self.cluster.workers.first()).cloned()
     }
 
     /// Kills a control node with `SIGKILL`. Returns the workers that it hosted.
     pub(crate) async fn begin_kill_control(&mut self, victim: &str) -> Result<BTreeSet<String>, AnyError> {
-        self.changes.begin(self.elapsed(), Kind::Killed, victim, &mut self.board);
+        self.changes.begin(self.elapsed(), Kind::Killed, victim, &mut self.cluster);
         self.processes.kill(victim).await?;
-        self.errands.killed(now());
-        self.remember(victim);
-        let orphans = self.board.control_crashed(victim);
+        self.operations.killed(now());
+        self.record_departure(victim);
+        let orphans = self.cluster.control_crashed(victim);
         self.controls_killed += 1;
         self.control_gone(victim);
         self.node_lost(victim);
@@ -53,42 +53,42 @@ impl Demo {
     /// Kills a worker with `SIGKILL`.
     pub(crate) async fn begin_kill_worker(&mut self, victim: &str) -> Result<(), AnyError> {
         self.processes.kill(victim).await?;
-        self.errands.killed(now());
-        self.errands.node_lost(victim);
-        self.remember(victim);
-        self.board.worker_gone(victim);
-        self.tell_workers().await?;
+        self.operations.killed(now());
+        self.operations.node_lost(victim);
+        self.record_departure(victim);
+        self.cluster.worker_gone(victim);
+        self.broadcast_workers().await?;
         self.mark(&format!("killed worker {victim}"));
         Ok(())
     }
 
     pub(crate) async fn begin_join_control(&mut self) -> Result<String, AnyError> {
         let name = self.start_control(1)?;
-        self.changes.begin(self.elapsed(), Kind::Joined, &name, &mut self.board);
+        self.changes.begin(self.elapsed(), Kind::Joined, &name, &mut self.cluster);
         self.mark(&format!("started control node {name}"));
-        self.tell_workers().await?;
+        self.broadcast_workers().await?;
         Ok(name)
     }
 
     pub(crate) async fn begin_join_worker(&mut self) -> Result<String, AnyError> {
         let name = self.start_worker()?;
         self.mark(&format!("started worker {name}"));
-        self.tell_workers().await?;
+        self.broadcast_workers().await?;
         Ok(name)
     }
 
     /// Orders a control node to leave gracefully, and stops giving it work.
     pub(crate) async fn begin_leave(&mut self, node: &str) -> Result<(), AnyError> {
-        self.changes.begin(self.elapsed(), Kind::Left, node, &mut self.board);
-        self.board.unfit.insert(node.to_owned());
+        self.changes.begin(self.elapsed(), Kind::Left, node, &mut self.cluster);
+        self.cluster.unavailable.insert(node.to_owned());
         if let Some(topics) = &mut self.topics {
             topics.control_lost(now(), node);
         }
-        let hosted: Vec<String> = self.board.hosted_by(node).into_iter().collect();
+        let hosted: Vec<String> = self.cluster.hosted_by(node).into_iter().collect();
         self.mark(&format!("ordered control node {node} to leave; it hosts {} of the workers", hosted.len()));
-        let leave = Leave { hosted, counts: self.board.counts.clone(), moved_before_exit: None };
+        let leave = Leave { hosted, counts: self.cluster.counts.clone(), moved_before_exit: None };
         self.leaves.insert(node.to_owned(), leave);
-        self.processes.order(node, &Order::Leave).await?;
+        self.processes.send(node, &Order::Leave).await?;
         Ok(())
     }
 
@@ -97,57 +97,58 @@ impl Demo {
     pub(crate) async fn kill_control(&mut self) -> Result<Option<(KilledControl, Instant)>, AnyError> {
         let Some(victim) = self.busiest_control() else { return Ok(None) };
         let busy = |demo: &Demo| {
-            demo.work.flights().any(|flight| flight.control == victim)
-                && demo.work.flights().any(|flight| demo.board.host(&flight.worker) == Some(&victim))
+            demo.work.in_flight().any(|flight| flight.control == victim)
+                && demo.work.in_flight().any(|flight| demo.cluster.host(&flight.worker) == Some(&victim))
         };
-        self.pump_until(MOMENT, busy).await?;
+        self.run_until(BUSY_TIMEOUT, busy).await?;
         let killed_at = now();
         let workers = self.begin_kill_control(&victim).await?;
         let proxies_moved = workers.len();
-        let Some(detected_ms) = self.wait(&Awaited::Down(victim.clone()), killed_at).await? else {
+        let Some(detected_ms) = self.wait(&Condition::Down(victim.clone()), killed_at).await? else {
             return Ok(None);
         };
-        let rehosted = Awaited::Rehosted { control: victim, workers };
+        let rehosted = Condition::Rehosted { control: victim, workers };
         let Some(rehosted_ms) = self.wait(&rehosted, killed_at).await? else { return Ok(None) };
         Ok(Some((KilledControl { detected_ms, rehosted_ms, proxies_moved, settled_ms: 0 }, killed_at)))
     }
 
     pub(crate) async fn kill_worker(&mut self) -> Result<Option<KilledWorker>, AnyError> {
-        self.pump_until(MOMENT, |demo| demo.work.flights().next().is_some()).await?;
+        self.run_until(BUSY_TIMEOUT, |demo| demo.work.in_flight().next().is_some()).await?;
         let Some(victim) = self.busy_worker() else { return Ok(None) };
         let killed_at = now();
         self.begin_kill_worker(&victim).await?;
-        let detected_ms = self.wait(&Awaited::NotConnected(victim), killed_at).await?;
+        let detected_ms = self.wait(&Condition::NotConnected(victim), killed_at).await?;
         Ok(detected_ms.map(|detected_ms| KilledWorker { detected_ms, not_connected_ms: detected_ms }))
     }
 
     pub(crate) async fn join_control(&mut self) -> Result<Option<JoinedControl>, AnyError> {
-        let (before, counts) = (self.board.placed(), self.board.counts.clone());
-        let reasons = self.board.reasons.clone();
+        let (before, counts) = (self.cluster.placed(), self.cluster.counts.clone());
+        let reasons = self.cluster.reasons.clone();
         let joined_at = now();
         let name = self.begin_join_control().await?;
-        let Some(active_ms) = self.wait(&Awaited::Active(name.clone()), joined_at).await? else {
+        let Some(active_ms) = self.wait(&Condition::Active(name.clone()), joined_at).await? else {
             return Ok(None);
         };
         let active_at = joined_at + Duration::from_millis(active_ms);
-        let Some(settled_ms) = self.wait(&Awaited::Balanced, active_at).await? else { return Ok(None) };
-        let after = self.board.placed();
+        let Some(settled_ms) = self.wait(&Condition::Balanced, active_at).await? else { return Ok(None) };
+        let after = self.cluster.placed();
         let moved = |worker: &String, host: &String| after.get(worker).is_some_and(|now| now != host);
         let proxies_moved = before.iter().filter(|(worker, host)| moved(worker, host)).count();
-        self.pump_until(AFTERMATH, |_| false).await?;
+        self.run_until(REPORT_DELAY, |_| false).await?;
         let joined = JoinedControl {
             proxies_moved,
-            ideal_share: 1.0 / self.board.controls.len() as f64,
-            share: self.board.shares().get(&name).copied().unwrap_or(0.0),
+            ideal_share: 1.0 / self.cluster.controls.len() as f64,
+            share: self.cluster.shares().get(&name).copied().unwrap_or(0.0),
             active_ms,
             settled_ms,
-            requests_failed_by_move: self.board.counts.requests_failed_living - counts.requests_failed_living,
-            requests_failed_of_newcomer: self.board.failed_by.get(&name).copied().unwrap_or(0),
-            requests_failed_reasons: since(&reasons, &self.board.reasons),
-            gaps: self.board.counts.gaps - counts.gaps,
-            duplicates: self.board.counts.duplicates - counts.duplicates,
+            requests_failed_by_move: self.cluster.counts.requests_failed_to_live
+                - counts.requests_failed_to_live,
+            requests_failed_of_newcomer: self.cluster.failed_by.get(&name).copied().unwrap_or(0),
+            requests_failed_reasons: since(&reasons, &self.cluster.reasons),
+            gaps: self.cluster.counts.gaps - counts.gaps,
+            duplicates: self.cluster.counts.duplicates - counts.duplicates,
         };
-        self.check(&format!(
+        self.log_success(&format!(
             "{name} owns {:.1} % of the partitions (ideal: {:.1} %); requests that failed during the \
              join: {}",
             100.0 * joined.share,
@@ -160,30 +161,30 @@ impl Demo {
     pub(crate) async fn join_worker(&mut self) -> Result<Option<JoinedWorker>, AnyError> {
         let joined_at = now();
         let name = self.begin_join_worker().await?;
-        let ready_ms = self.wait(&Awaited::Placed(name), joined_at).await?;
+        let ready_ms = self.wait(&Condition::Placed(name), joined_at).await?;
         Ok(ready_ms.map(|ready_ms| JoinedWorker { ready_ms }))
     }
 
     /// Orders the busiest control node to leave gracefully, and measures the effect on callers.
     pub(crate) async fn leave_control(&mut self) -> Result<Option<LeftControl>, AnyError> {
         let Some(node) = self.busiest_control() else { return Ok(None) };
-        let told_at = now();
+        let ordered_at = now();
         self.begin_leave(&node).await?;
-        if self.wait(&Awaited::Exited(node.clone()), told_at).await?.is_none() {
+        if self.wait(&Condition::Exited(node.clone()), ordered_at).await?.is_none() {
             return Ok(None);
         }
-        let exited_at = self.board.seen_exited(&node).unwrap_or(told_at);
-        let left_ms = millis(exited_at - self.board.seen_leaving(&node).unwrap_or(told_at));
-        let settled_ms = self.wait(&Awaited::Balanced, exited_at).await?;
-        self.pump_until(AFTERMATH, |_| false).await?;
+        let exited_at = self.cluster.seen_exited(&node).unwrap_or(ordered_at);
+        let left_ms = millis(exited_at - self.cluster.seen_leaving(&node).unwrap_or(ordered_at));
+        let settled_ms = self.wait(&Condition::Balanced, exited_at).await?;
+        self.run_until(REPORT_DELAY, |_| false).await?;
         let Some(leave) = self.leaves.remove(&node) else { return Ok(None) };
-        let counts = &self.board.counts;
+        let counts = &self.cluster.counts;
         Ok(Some(LeftControl {
             node,
             workers_before: leave.hosted.len(),
             moved_before_exit: leave.moved_before_exit.unwrap_or(0),
             not_connected_seen: counts.not_connected - leave.counts.not_connected,
-            requests_failed: counts.requests_failed_living - leave.counts.requests_failed_living,
+            requests_failed: counts.requests_failed_to_live - leave.counts.requests_failed_to_live,
             left_ms,
             settled_ms,
         }))

@@ -38,7 +38,7 @@ pub(crate) struct Mark {
 #[derive(Debug, Default)]
 pub(crate) struct Journal {
     /// Whether lines are stored without being printed, because the live view owns the terminal.
-    pub(crate) is_silent: bool,
+    pub(crate) is_quiet: bool,
     pub(crate) lines: VecDeque<Line>,
     pub(crate) marks: Vec<Mark>,
 }
@@ -46,7 +46,7 @@ pub(crate) struct Journal {
 impl Journal {
     pub(crate) fn write(&mut self, at: Duration, tone: Tone, text: &str) {
         let line = Line { at, tone, text: text.to_owned() };
-        if !self.is_silent {
+        if !self.is_quiet {
             println!("{line}");
         }
         if self.lines.len() == LINES_MAX {
@@ -78,8 +78,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_journal_keeps_its_newest_lines() {
-        let mut journal = Journal { is_silent: true, ..Journal::default() };
+    fn journal_keeps_its_newest_lines() {
+        let mut journal = Journal { is_quiet: true, ..Journal::default() };
         for number in 0..LINES_MAX + 1 {
             journal.write(Duration::from_millis(1_250), Tone::Good, &number.to_string());
             journal.mark(Duration::ZERO, "m");

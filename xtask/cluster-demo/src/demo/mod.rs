@@ -1,15 +1,15 @@
 //! The running demo: its processes, their reported state, and the event loop that drives them.
 
 mod addresses;
+mod dispatch;
 mod faults;
+mod freeze;
 mod interruption;
 mod journal;
 mod live;
-mod news;
 mod process;
+mod scenarios;
 mod script;
-mod showing;
-mod silence;
 mod watches;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -24,23 +24,23 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
 use crate::AnyError;
-use crate::cluster::{Board, Changes, Counts, Watch};
+use crate::checks::{Daemon, Data, Fleet, Job, Operations, Topics};
+use crate::cluster::{Changes, ClusterState, Counts, Watch};
 use crate::protocol::{Drivers, Order, Tcp};
 use crate::report::Findings;
-use crate::shown::{Daemon, Data, Errands, Fleet, Job, Topics};
 use crate::work::Work;
 use addresses::free_addresses;
 use interruption::interruption;
 use journal::{Journal, Tone};
 use live::Dashboard;
-use process::{Processes, Said, Start};
+use process::{NodeArgs, NodeMessage, Processes};
 
 pub(crate) use journal::Mark;
 pub(crate) use live::Screen;
 
 /// The capacity of the channel for messages from nodes. A node's output is not read while the channel is
 /// full.
-const SAID_MAX: usize = 10_000;
+const MESSAGES_MAX: usize = 10_000;
 /// How long the event loop waits for a message from a node before it does its periodic work.
 const TICK: Duration = Duration::from_millis(20);
 /// The interval between samples of the total resident memory of all processes.
@@ -58,7 +58,7 @@ pub(crate) struct Leave {
 
 /// The state of the parent process: the nodes, the workload, the optional scenarios and the results so far.
 pub(crate) struct Demo {
-    pub(crate) board: Board,
+    pub(crate) cluster: ClusterState,
     pub(crate) work: Work,
     pub(crate) processes: Processes,
     pub(crate) journal: Journal,
@@ -70,7 +70,7 @@ pub(crate) struct Demo {
     pub(crate) dashboard: Option<Dashboard>,
     /// A recording of the dashboard, taken at the end of the workload.
     pub(crate) record: Option<Record>,
-    pub(crate) errands: Errands,
+    pub(crate) operations: Operations,
     /// The Docker daemon, with `--with docker`.
     pub(crate) daemon: Option<Daemon>,
     pub(crate) job: Option<Job>,
@@ -81,15 +81,15 @@ pub(crate) struct Demo {
     /// The optional features that nodes are started with.
     pub(crate) drivers: Drivers,
     /// Whether new WebAssembly and container operations are started.
-    pub(crate) does_errands: bool,
+    pub(crate) runs_operations: bool,
     /// The number of failed operations that no killed or frozen node explains.
-    pub(crate) complaints: usize,
+    pub(crate) unexplained_failures: usize,
     /// The time of the last change to the cluster.
     pub(crate) changed_at: Instant,
     /// Whether files are being sent to workers.
     pub(crate) is_working: bool,
     /// Whether keys can change the cluster. False while the script runs.
-    pub(crate) takes_keys: bool,
+    pub(crate) accepts_keys: bool,
     pub(crate) peers: Vec<String>,
     /// The TCP transports that nodes listen on.
     pub(crate) tcp: Tcp,
@@ -98,10 +98,10 @@ pub(crate) struct Demo {
     /// The nodes that have exited, with their exit times, oldest first.
     pub(crate) departed: VecDeque<(String, Instant)>,
     watches: Vec<Watch>,
-    said: mpsc::Receiver<Said>,
+    messages: mpsc::Receiver<NodeMessage>,
     interrupted: mpsc::Receiver<()>,
     secret: Secret,
-    folder: TempDir,
+    directory: TempDir,
     started_at: Instant,
     next_control: usize,
     next_worker: usize,
@@ -130,39 +130,39 @@ pub(crate) fn now() -> Instant {
 
 impl Demo {
     pub(crate) fn new(work: Work, screen: Option<Screen>) -> Result<Self, AnyError> {
-        let (said_sender, said) = mpsc::channel(SAID_MAX);
+        let (sender, messages) = mpsc::channel(MESSAGES_MAX);
         Ok(Self {
-            board: Board::new(now()),
+            cluster: ClusterState::new(now()),
             work,
-            processes: Processes::new(said_sender, screen.is_some()),
-            journal: Journal { is_silent: screen.is_some(), ..Journal::default() },
+            processes: Processes::new(sender, screen.is_some()),
+            journal: Journal { is_quiet: screen.is_some(), ..Journal::default() },
             changes: Changes::default(),
             findings: Findings::default(),
             leaves: BTreeMap::new(),
             screen,
             dashboard: None,
             record: None,
-            errands: Errands::default(),
+            operations: Operations::default(),
             daemon: None,
             job: None,
             topics: None,
             data: None,
             fleet: watch::Sender::default(),
             drivers: Drivers::default(),
-            does_errands: false,
-            complaints: 0,
+            runs_operations: false,
+            unexplained_failures: 0,
             changed_at: now(),
             is_working: false,
-            takes_keys: false,
+            accepts_keys: false,
             peers: Vec::new(),
             tcp: Tcp::default(),
             controls_killed: 0,
             departed: VecDeque::new(),
             watches: Vec::new(),
-            said,
+            messages,
             interrupted: interruption()?,
             secret: Secret::generate(&SystemEntropy::new()),
-            folder: tempfile::tempdir()?,
+            directory: tempfile::tempdir()?,
             started_at: now(),
             next_control: 1,
             next_worker: 1,
@@ -171,8 +171,8 @@ impl Demo {
     }
 
     /// Returns the temporary directory that holds the nodes' stores.
-    pub(crate) fn folder(&self) -> &Path {
-        self.folder.path()
+    pub(crate) fn directory(&self) -> &Path {
+        self.directory.path()
     }
 
     /// Returns the time since the demo started.
@@ -180,27 +180,27 @@ impl Demo {
         now() - self.started_at
     }
 
-    pub(crate) fn say(&mut self, what: &str) {
-        self.journal.write(self.elapsed(), Tone::Plain, what);
+    pub(crate) fn log(&mut self, text: &str) {
+        self.journal.write(self.elapsed(), Tone::Plain, text);
     }
 
-    pub(crate) fn check(&mut self, what: &str) {
-        self.journal.write(self.elapsed(), Tone::Good, what);
+    pub(crate) fn log_success(&mut self, text: &str) {
+        self.journal.write(self.elapsed(), Tone::Good, text);
     }
 
-    pub(crate) fn complain(&mut self, what: &str) {
-        self.journal.write(self.elapsed(), Tone::Bad, what);
+    pub(crate) fn log_error(&mut self, text: &str) {
+        self.journal.write(self.elapsed(), Tone::Bad, text);
     }
 
     /// Logs a change to the cluster, and marks it in the plots.
-    pub(crate) fn mark(&mut self, what: &str) {
+    pub(crate) fn mark(&mut self, text: &str) {
         self.changed_at = now();
-        self.journal.mark(self.elapsed(), what);
-        self.say(what);
+        self.journal.mark(self.elapsed(), text);
+        self.log(text);
     }
 
     /// Records that `node` has exited, so that the live view shows it for a while.
-    pub(crate) fn remember(&mut self, node: &str) {
+    pub(crate) fn record_departure(&mut self, node: &str) {
         if self.departed.len() == DEPARTED_MAX {
             self.departed.pop_front();
         }
@@ -214,10 +214,10 @@ impl Demo {
             self.peers.extend(free_addresses(1, &SystemEntropy::new())?);
         }
         let listen = self.peers[self.next_control - 1].clone();
-        self.dashboard.iter().for_each(|dashboard| dashboard.know(&self.peers));
+        self.dashboard.iter().for_each(|dashboard| dashboard.set_controls(&self.peers));
         self.next_control += 1;
         self.start("control", &name, &listen, expected)?;
-        self.board.controls.insert(name.clone());
+        self.cluster.controls.insert(name.clone());
         Ok(name)
     }
 
@@ -225,24 +225,34 @@ impl Demo {
         let name = format!("worker-{}", self.next_worker);
         self.next_worker += 1;
         self.start("worker", &name, "127.0.0.1:0", 0)?;
-        self.board.workers.insert(name.clone());
+        self.cluster.workers.insert(name.clone());
         Ok(name)
     }
 
     fn start(&mut self, role: &str, name: &str, listen: &str, expected: usize) -> std::io::Result<()> {
         let peers = self.peers.join(",");
-        let (folder, secret, drivers) = (self.folder.path(), &self.secret, &self.drivers);
+        let (directory, secret, drivers) = (self.directory.path(), &self.secret, &self.drivers);
         let (peers, tcp) = (&peers, self.tcp);
-        self.processes.start(&Start { role, name, listen, peers, expected, folder, secret, tcp, drivers })
+        self.processes.start(&NodeArgs {
+            role,
+            name,
+            listen,
+            peers,
+            expected,
+            directory,
+            secret,
+            tcp,
+            drivers,
+        })
     }
 
     /// Starts the dashboard. In live mode, also opens it in a browser.
     async fn open_dashboard(&mut self) -> std::io::Result<()> {
         let dashboard = Dashboard::open(&self.secret, &self.peers).await?;
         if self.screen.is_some() {
-            self.say(&format!("dashboard: {}", dashboard.link));
+            self.log(&format!("dashboard: {}", dashboard.link));
             // If no browser opens, the user can still follow the logged link.
-            let _ = dashboard.show(self.folder.path());
+            let _ = dashboard.show(self.directory.path());
         }
         self.dashboard = Some(dashboard);
         Ok(())
@@ -259,17 +269,19 @@ impl Demo {
     }
 
     /// Sends the list of workers to every available control node.
-    pub(crate) async fn tell_workers(&mut self) -> std::io::Result<()> {
-        let order = Order::Workers(self.board.workers.iter().cloned().collect());
-        for control in self.board.controls.difference(&self.board.unfit).cloned().collect::<Vec<_>>() {
-            self.processes.order(&control, &order).await?;
+    pub(crate) async fn broadcast_workers(&mut self) -> std::io::Result<()> {
+        let order = Order::Workers(self.cluster.workers.iter().cloned().collect());
+        for control in
+            self.cluster.controls.difference(&self.cluster.unavailable).cloned().collect::<Vec<_>>()
+        {
+            self.processes.send(&control, &order).await?;
         }
         Ok(())
     }
 
     /// Runs the event loop until `holds` returns true or `limit` elapses. Returns whether the condition was
     /// met.
-    pub(crate) async fn pump_until(
+    pub(crate) async fn run_until(
         &mut self,
         limit: Duration,
         holds: impl Fn(&Demo) -> bool,
@@ -289,12 +301,12 @@ impl Demo {
     /// Abandons the files and operations in flight at `node`, since no result will arrive for them.
     pub(crate) fn node_lost(&mut self, node: &str) {
         self.work.node_lost(node);
-        self.errands.node_lost(node);
+        self.operations.node_lost(node);
     }
 
     /// Removes a control node that was killed or has exited.
     fn control_gone(&mut self, node: &str) {
-        self.board.control_gone(node);
+        self.cluster.control_gone(node);
         if let Some(topics) = &mut self.topics {
             topics.control_gone(now(), node);
         }
@@ -306,17 +318,17 @@ impl Demo {
         if self.interrupted.try_recv().is_ok() {
             return Err("interrupted".into());
         }
-        if let Ok(Some(said)) = timeout(TICK, self.said.recv()).await {
-            self.handle(said).await?;
-            for _ in 0..SAID_MAX {
-                let Ok(said) = self.said.try_recv() else { break };
-                self.handle(said).await?;
+        if let Ok(Some(message)) = timeout(TICK, self.messages.recv()).await {
+            self.handle_message(message).await?;
+            for _ in 0..MESSAGES_MAX {
+                let Ok(message) = self.messages.try_recv() else { break };
+                self.handle_message(message).await?;
             }
         }
-        self.board.samples.tick(self.elapsed());
-        self.look_after_watches();
+        self.cluster.samples.tick(self.elapsed());
+        self.poll_watches();
         self.ship().await?;
-        self.run_errands().await?;
+        self.run_operations().await?;
         self.run_topics().await?;
         self.measure();
         self.show().await
@@ -327,9 +339,9 @@ impl Demo {
             return Ok(());
         }
         self.work.refill();
-        for shipment in self.work.shipments(&self.board) {
+        for shipment in self.work.shipments(&self.cluster) {
             let order = Order::Ship { number: shipment.number, worker: shipment.worker, path: shipment.path };
-            self.processes.order(&shipment.control, &order).await?;
+            self.processes.send(&shipment.control, &order).await?;
         }
         Ok(())
     }

@@ -17,10 +17,10 @@ use crate::protocol::{Drivers, Notice, Order, SECRET_VARIABLE, Tcp};
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The maximum number of characters to keep of a line from a node's stderr.
-const COMPLAINT_CHARS_MAX: usize = 300;
+const STDERR_CHARS_MAX: usize = 300;
 
 /// A notice from a node. `notice` is `None` once the node's stdout has closed.
-pub(crate) struct Said {
+pub(crate) struct NodeMessage {
     pub(crate) node: String,
     pub(crate) notice: Option<Notice>,
 }
@@ -33,64 +33,64 @@ struct Process {
 /// The node processes that have been started and not yet reaped.
 pub(crate) struct Processes {
     running: BTreeMap<String, Process>,
-    said: mpsc::Sender<Said>,
+    messages: mpsc::Sender<NodeMessage>,
     /// Whether the nodes' stderr is captured and delivered as notices, so that it does not corrupt the live
     /// view.
-    takes_complaints: bool,
+    captures_stderr: bool,
 }
 
 /// The arguments for starting a node process.
-pub(crate) struct Start<'a> {
+pub(crate) struct NodeArgs<'a> {
     pub(crate) role: &'a str,
     pub(crate) name: &'a str,
     pub(crate) listen: &'a str,
     pub(crate) peers: &'a str,
     pub(crate) expected: usize,
-    pub(crate) folder: &'a Path,
+    pub(crate) directory: &'a Path,
     pub(crate) secret: &'a Secret,
     pub(crate) tcp: Tcp,
     pub(crate) drivers: &'a Drivers,
 }
 
 impl Processes {
-    pub(crate) fn new(said: mpsc::Sender<Said>, takes_complaints: bool) -> Self {
-        Self { running: BTreeMap::new(), said, takes_complaints }
+    pub(crate) fn new(messages: mpsc::Sender<NodeMessage>, captures_stderr: bool) -> Self {
+        Self { running: BTreeMap::new(), messages, captures_stderr }
     }
 
     /// Returns a sender for the parent's channel of node messages.
-    pub(crate) fn parent(&self) -> mpsc::Sender<Said> {
-        self.said.clone()
+    pub(crate) fn sender(&self) -> mpsc::Sender<NodeMessage> {
+        self.messages.clone()
     }
 
     /// Starts a node by running this executable as a child process.
-    pub(crate) fn start(&mut self, start: &Start<'_>) -> std::io::Result<()> {
+    pub(crate) fn start(&mut self, start: &NodeArgs<'_>) -> std::io::Result<()> {
         let mut child = Command::new(std::env::current_exe()?)
             .args(["node", start.role, start.name, start.listen, start.peers])
             .arg(start.expected.to_string())
-            .arg(start.folder.join(format!("{}.redb", start.name)))
+            .arg(start.directory.join(format!("{}.redb", start.name)))
             .arg(serde_json::to_string(&start.tcp)?)
             .arg(serde_json::to_string(start.drivers)?)
             .env(SECRET_VARIABLE, start.secret.expose())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
-            .stderr(if self.takes_complaints { Stdio::piped() } else { Stdio::inherit() })
+            .stderr(if self.captures_stderr { Stdio::piped() } else { Stdio::inherit() })
             .kill_on_drop(true)
             .spawn()?;
         let (Some(input), Some(output)) = (child.stdin.take(), child.stdout.take()) else {
             return Err(std::io::Error::other("the child process has no stdin or stdout pipe"));
         };
-        if let Some(complaints) = child.stderr.take() {
-            tokio::spawn(pass_on(complaints, self.said.clone(), start.name.to_owned()));
+        if let Some(stderr) = child.stderr.take() {
+            tokio::spawn(forward_stderr(stderr, self.messages.clone(), start.name.to_owned()));
         }
-        let (said, node) = (self.said.clone(), start.name.to_owned());
+        let (messages, node) = (self.messages.clone(), start.name.to_owned());
         tokio::spawn(async move {
             let mut lines = BufReader::new(output).lines();
             while let Ok(Some(line)) = lines.next_line().await {
                 if let Ok(notice) = serde_json::from_str(&line) {
-                    let _ = said.send(Said { node: node.clone(), notice: Some(notice) }).await;
+                    let _ = messages.send(NodeMessage { node: node.clone(), notice: Some(notice) }).await;
                 }
             }
-            let _ = said.send(Said { node, notice: None }).await;
+            let _ = messages.send(NodeMessage { node, notice: None }).await;
         });
         self.running.insert(start.name.to_owned(), Process { child, input });
         Ok(())
@@ -98,9 +98,9 @@ impl Processes {
 
     /// Sends an order to `node`. Does nothing if the node has exited, which the parent learns from the end of
     /// its output.
-    pub(crate) async fn order(&mut self, node: &str, order: &Order) -> std::io::Result<()> {
+    pub(crate) async fn send(&mut self, node: &str, send: &Order) -> std::io::Result<()> {
         let Some(process) = self.running.get_mut(node) else { return Ok(()) };
-        let mut line = serde_json::to_string(order)?;
+        let mut line = serde_json::to_string(send)?;
         line.push('\n');
         match process.input.write_all(line.as_bytes()).await {
             Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(()),
@@ -151,7 +151,7 @@ impl Processes {
     pub(crate) async fn stop(&mut self) -> usize {
         let names: Vec<String> = self.running.keys().cloned().collect();
         for name in &names {
-            let _ = self.order(name, &Order::Stop).await;
+            let _ = self.send(name, &Order::Stop).await;
         }
         let mut left = 0;
         let until = tokio::time::Instant::now() + STOP_TIMEOUT;
@@ -179,11 +179,13 @@ fn signal(_: u32, _: bool) -> std::io::Result<()> {
 }
 
 /// Forwards each line of a node's stderr to the parent as a notice.
-async fn pass_on(complaints: ChildStderr, said: mpsc::Sender<Said>, node: String) {
-    let mut lines = BufReader::new(complaints).lines();
+async fn forward_stderr(stderr: ChildStderr, messages: mpsc::Sender<NodeMessage>, node: String) {
+    let mut lines = BufReader::new(stderr).lines();
     while let Ok(Some(line)) = lines.next_line().await {
-        let line = line.chars().take(COMPLAINT_CHARS_MAX).collect();
-        let _ = said.send(Said { node: node.clone(), notice: Some(Notice::Complained { line }) }).await;
+        let line = line.chars().take(STDERR_CHARS_MAX).collect();
+        let _ = messages
+            .send(NodeMessage { node: node.clone(), notice: Some(Notice::Complained { line }) })
+            .await;
     }
 }
 

@@ -7,19 +7,19 @@ use phalanx::SystemEntropy;
 use super::addresses::free_addresses;
 use super::{Demo, Quit, millis, now};
 use crate::AnyError;
-use crate::cluster::Awaited;
-use crate::options::{Options, Part};
+use crate::cluster::Condition;
+use crate::options::{Options, Scenario};
 use crate::report::{Findings, KilledControl, Report};
 
 /// The timeouts for the cluster to form, and for the remaining work to finish.
-const FORM_PATIENCE: Duration = Duration::from_secs(30);
-const DRAIN_PATIENCE: Duration = Duration::from_secs(60);
+const FORM_TIMEOUT: Duration = Duration::from_secs(30);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The timeout for the remaining work after the user has quit.
-const QUIT_PATIENCE: Duration = Duration::from_secs(15);
+const QUIT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How long the workload runs before the first fault is injected.
-const QUIET: Duration = Duration::from_secs(2);
+const WARM_UP: Duration = Duration::from_secs(2);
 
 impl Demo {
     /// Runs the demo from start to finish. In live mode, runs until the user quits.
@@ -27,52 +27,52 @@ impl Demo {
         self.form(options).await?;
         self.open_dashboard().await?;
         self.is_working = true;
-        self.does_errands = true;
+        self.runs_operations = true;
         self.begin_job().await?;
         self.begin_topics().await?;
         self.begin_data().await?;
         let working_since = now();
         if self.screen.is_none() || options.script {
-            self.pump_until(QUIET, |_| false).await?;
+            self.run_until(WARM_UP, |_| false).await?;
             self.follow_script(options).await?;
             self.findings.script_done = true;
         }
         if self.screen.is_some() {
-            self.takes_keys = true;
-            while !self.pump_until(DRAIN_PATIENCE, |_| false).await? {}
+            self.accepts_keys = true;
+            while !self.run_until(DRAIN_TIMEOUT, |_| false).await? {}
         }
         let least = Duration::from_secs(options.seconds);
-        self.pump_until(least.saturating_sub(now() - working_since), |_| false).await?;
-        self.pump_until(DRAIN_PATIENCE, |demo| demo.work.is_verified()).await?;
+        self.run_until(least.saturating_sub(now() - working_since), |_| false).await?;
+        self.run_until(DRAIN_TIMEOUT, |demo| demo.work.is_verified()).await?;
         self.take_record().await?;
-        self.drain(DRAIN_PATIENCE).await
+        self.drain(DRAIN_TIMEOUT).await
     }
 
     async fn follow_script(&mut self, options: &Options) -> Result<(), AnyError> {
-        let has = |part| options.parts.contains(&part);
-        if has(Part::Kill) {
+        let has = |scenario| options.scenarios.contains(&scenario);
+        if has(Scenario::Kill) {
             let killed = self.kill_control().await?;
             self.findings.killed_worker = self.kill_worker().await?;
             if let Some((killed, killed_at)) = killed
-                && let Some(settled_ms) = self.wait(&Awaited::Balanced, killed_at).await?
+                && let Some(settled_ms) = self.wait(&Condition::Balanced, killed_at).await?
             {
                 self.findings.killed_control = Some(KilledControl { settled_ms, ..killed });
             }
         }
-        if has(Part::Join) {
+        if has(Scenario::Join) {
             self.findings.joined_control = self.join_control().await?;
             self.findings.joined_worker = self.join_worker().await?;
         }
-        if has(Part::Pause) {
+        if has(Scenario::Pause) {
             self.findings.paused_control = self.pause_control().await?;
         }
-        if has(Part::Leave) {
+        if has(Scenario::Leave) {
             self.findings.left_control = self.leave_control().await?;
         }
-        if has(Part::Silence) {
-            self.silence().await?;
+        if has(Scenario::Silence) {
+            self.freeze_and_kill().await?;
         }
-        if has(Part::Jobs) {
+        if has(Scenario::Jobs) {
             self.replace_in_job().await?;
         }
         Ok(())
@@ -87,30 +87,30 @@ impl Demo {
         for _ in 0..options.workers {
             self.start_worker()?;
         }
-        self.say(&format!(
+        self.log(&format!(
             "started the nodes (control nodes: {}, workers: {})",
             options.controls, options.workers
         ));
-        self.tell_workers().await?;
-        let all = self.board.controls.clone();
-        if !self.has_formed(|demo| demo.board.all_see_active(&all)).await? {
+        self.broadcast_workers().await?;
+        let all = self.cluster.controls.clone();
+        if !self.has_formed(|demo| demo.cluster.all_see_active(&all)).await? {
             return Err(
                 "the control nodes did not discover each other: run with RUST_LOG=info to see why".into()
             );
         }
-        self.check("the control nodes have discovered each other");
-        if !self.has_formed(|demo| demo.board.is_settled()).await? {
+        self.log_success("the control nodes have discovered each other");
+        if !self.has_formed(|demo| demo.cluster.is_settled()).await? {
             return Err(
                 "the workers did not connect to their control nodes: run with RUST_LOG=info to see why"
                     .into(),
             );
         }
         self.findings.formed_ms = millis(now() - since);
-        self.check(&format!(
+        self.log_success(&format!(
             "every worker has a proxy: the cluster formed in {} ms",
             self.findings.formed_ms
         ));
-        self.changes.snapshot("at the start", &self.board);
+        self.changes.snapshot("at the start", &self.cluster);
         Ok(())
     }
 
@@ -120,7 +120,7 @@ impl Demo {
     /// Fails if a node exits, since the cluster can then no longer form.
     async fn has_formed(&mut self, holds: impl Fn(&Demo) -> bool) -> Result<bool, AnyError> {
         let has_ended = |demo: &Demo| demo.findings.ended_by_themselves > 0;
-        let is_over = self.pump_until(FORM_PATIENCE, |demo| has_ended(demo) || holds(demo)).await?;
+        let is_over = self.run_until(FORM_TIMEOUT, |demo| has_ended(demo) || holds(demo)).await?;
         if has_ended(self) {
             return Err("a node exited before the cluster formed: see its output above".into());
         }
@@ -128,14 +128,14 @@ impl Demo {
     }
 
     /// Finishes the work in flight after the user has quit. Stops waiting if the user quits again.
-    pub(crate) async fn wind_up(&mut self) -> Result<(), AnyError> {
-        self.say("quitting: waiting for the work in flight; press q again to stop waiting");
-        self.errands.close();
-        let wound_up = match self.take_record().await {
-            Ok(()) => self.drain(QUIT_PATIENCE).await,
+    pub(crate) async fn finish_after_quit(&mut self) -> Result<(), AnyError> {
+        self.log("quitting: waiting for the work in flight; press q again to stop waiting");
+        self.operations.close();
+        let result = match self.take_record().await {
+            Ok(()) => self.drain(QUIT_TIMEOUT).await,
             quit => quit,
         };
-        match wound_up {
+        match result {
             Err(error) if !error.is::<Quit>() => Err(error),
             _ => Ok(()),
         }
@@ -143,41 +143,41 @@ impl Demo {
 
     /// Stops sending files, and waits for every task and scenario to finish. `timeout` applies to each wait
     /// separately.
-    async fn drain(&mut self, patience: Duration) -> Result<(), AnyError> {
-        self.end_errands(patience).await?;
+    async fn drain(&mut self, timeout: Duration) -> Result<(), AnyError> {
+        self.end_operations(timeout).await?;
         self.is_working = false;
-        self.pump_until(patience, |demo| demo.work.is_idle()).await?;
+        self.run_until(timeout, |demo| demo.work.is_idle()).await?;
         let all_ended =
-            |demo: &Demo| demo.board.tally.unended(&demo.board.workers) == 0 && demo.missing() == 0;
-        self.pump_until(patience, all_ended).await?;
-        self.end_job(patience).await?;
-        self.end_topics(patience).await?;
-        self.end_data(patience).await?;
-        self.check(&format!("{} files sent and verified", self.work.done_on.values().sum::<usize>()));
+            |demo: &Demo| demo.cluster.tally.unended(&demo.cluster.workers) == 0 && demo.missing() == 0;
+        self.run_until(timeout, all_ended).await?;
+        self.end_job(timeout).await?;
+        self.end_topics(timeout).await?;
+        self.end_data(timeout).await?;
+        self.log_success(&format!("{} files sent and verified", self.work.done_on.values().sum::<usize>()));
         Ok(())
     }
 
     /// Returns the number of events and task ends that were never handled, for tasks on live workers.
     fn missing(&self) -> u64 {
-        let workers = &self.board.workers;
+        let workers = &self.cluster.workers;
         let done = self.work.done_on.iter().filter(|(worker, _)| workers.contains(*worker));
         let done: usize = done.map(|(_, count)| count).sum();
-        let (missing, ended) = (self.board.tally.missing(workers), self.board.tally.ended(workers));
+        let (missing, ended) = (self.cluster.tally.missing(workers), self.cluster.tally.ended(workers));
         missing + done.saturating_sub(ended) as u64
     }
 
     fn findings(&self) -> Findings {
-        let job = self.job.as_ref().map(|job| job.found(&self.board));
-        let wasm = self.errands.modules.as_ref().map(|modules| modules.found.clone());
-        let docker = self.errands.containers.as_ref().map(|containers| containers.found.clone());
-        let topics = self.topics.as_ref().map(|topics| topics.found());
-        let data = self.data.as_ref().map(|data| data.found());
+        let job = self.job.as_ref().map(|job| job.report(&self.cluster));
+        let wasm = self.operations.modules.as_ref().map(|modules| modules.report.clone());
+        let docker = self.operations.containers.as_ref().map(|containers| containers.report.clone());
+        let topics = self.topics.as_ref().map(|topics| topics.report());
+        let data = self.data.as_ref().map(|data| data.report());
         Findings { jobs: job, topics, data, wasm, docker, ..self.findings.clone() }
     }
 
     /// Builds the report from the results so far.
     pub(crate) fn report(&self, options: &Options) -> Report {
-        let (counts, all) = (&self.board.counts, &self.board.samples.all);
+        let (counts, all) = (&self.cluster.counts, &self.cluster.samples.all);
         Report {
             controls: options.controls,
             workers: options.workers,
@@ -189,7 +189,7 @@ impl Demo {
             lost: self.work.lost,
             requests: all.count,
             requests_failed: counts.requests_failed,
-            requests_failed_reasons: self.board.reasons.clone(),
+            requests_failed_reasons: self.cluster.reasons.clone(),
             request_p50_us: all.percentile(50),
             request_p99_us: all.percentile(99),
             events: counts.events,

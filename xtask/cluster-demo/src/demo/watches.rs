@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::{Demo, millis, now};
 use crate::AnyError;
-use crate::cluster::{Awaited, PATIENCE, Watch};
+use crate::cluster::{Condition, WAIT_TIMEOUT, Watch};
 
 /// The maximum number of background watches, which bounds memory when a key is held down.
 const WATCHES_MAX: usize = 100;
@@ -12,14 +12,18 @@ const WATCHES_MAX: usize = 100;
 impl Demo {
     /// Runs the event loop until `condition` holds. Returns the milliseconds from `since` until then, or
     /// `None` on timeout.
-    pub(crate) async fn wait(&mut self, awaited: &Awaited, since: Instant) -> Result<Option<u64>, AnyError> {
-        let until = now() + PATIENCE;
+    pub(crate) async fn wait(
+        &mut self,
+        condition: &Condition,
+        since: Instant,
+    ) -> Result<Option<u64>, AnyError> {
+        let until = now() + WAIT_TIMEOUT;
         loop {
-            if let Some(at) = awaited.holds(&self.board, since, now()) {
-                return Ok(Some(self.came_true(awaited, at - since)));
+            if let Some(at) = condition.holds(&self.cluster, since, now()) {
+                return Ok(Some(self.condition_met(condition, at - since)));
             }
             if now() >= until {
-                self.complain(&awaited.missed());
+                self.log_error(&condition.timeout_message());
                 return Ok(None);
             }
             self.step().await?;
@@ -27,34 +31,34 @@ impl Demo {
     }
 
     /// Watches `condition` in the background, and logs when it holds or times out.
-    pub(crate) fn watch(&mut self, awaited: Awaited) {
+    pub(crate) fn watch(&mut self, condition: Condition) {
         if self.watches.len() < WATCHES_MAX {
-            self.watches.push(Watch { awaited, since: now(), until: now() + PATIENCE });
+            self.watches.push(Watch { condition, since: now(), deadline: now() + WAIT_TIMEOUT });
         }
     }
 
-    pub(super) fn look_after_watches(&mut self) {
+    pub(super) fn poll_watches(&mut self) {
         for watch in std::mem::take(&mut self.watches) {
-            if let Some(at) = watch.awaited.holds(&self.board, watch.since, now()) {
-                self.came_true(&watch.awaited, at - watch.since);
-            } else if now() >= watch.until {
-                self.complain(&watch.awaited.missed());
+            if let Some(at) = watch.condition.holds(&self.cluster, watch.since, now()) {
+                self.condition_met(&watch.condition, at - watch.since);
+            } else if now() >= watch.deadline {
+                self.log_error(&watch.condition.timeout_message());
             } else {
                 self.watches.push(watch);
             }
         }
     }
 
-    fn came_true(&mut self, awaited: &Awaited, after: Duration) -> u64 {
+    fn condition_met(&mut self, condition: &Condition, after: Duration) -> u64 {
         let after_ms = millis(after);
-        self.check(&awaited.done(after_ms));
-        match awaited {
-            Awaited::NotConnected(worker) => self.node_lost(worker),
-            Awaited::Balanced => {
-                if let Some(change) = self.changes.finish(self.elapsed(), &self.board)
+        self.log_success(&condition.success_message(after_ms));
+        match condition {
+            Condition::NotConnected(worker) => self.node_lost(worker),
+            Condition::Balanced => {
+                if let Some(change) = self.changes.finish(self.elapsed(), &self.cluster)
                     && let (Some(workers), Some(partitions)) = (change.workers, change.partitions)
                 {
-                    self.check(&format!(
+                    self.log_success(&format!(
                         "workers moved: {} (minimum {}); partitions moved: {} (minimum {})",
                         workers.moved, workers.ideal, partitions.partitions, partitions.ideal
                     ));

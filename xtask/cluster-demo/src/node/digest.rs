@@ -9,11 +9,11 @@ use phalanx::{
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use super::parent::tell;
+use super::parent::notify;
 use crate::protocol::{Counter, Handled, Notice, Summary};
 
 /// How long a task waits for the next chunk of its file. The sender may have been killed.
-const PATIENCE: Duration = Duration::from_secs(20);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The number of progress events per file.
 const PROGRESS_STEPS: u64 = 4;
@@ -50,16 +50,16 @@ impl JobHandler<Digest> for Digester {
     }
 
     async fn task(&self, cx: TaskContext<Digest>, file: File) -> Result<Summary, String> {
-        let slow = |_| format!("received no data of {} for {PATIENCE:?}", file.name);
+        let slow = |_| format!("received no data of {} for {IDLE_TIMEOUT:?}", file.name);
         let mut transfer =
-            timeout(PATIENCE, cx.transfer()).await.map_err(slow)?.ok_or("the worker is stopping")?;
+            timeout(IDLE_TIMEOUT, cx.transfer()).await.map_err(slow)?.ok_or("the worker is stopping")?;
         let mut counter = Counter::default();
-        let mut told = 0;
-        while let Some(chunk) = timeout(PATIENCE, transfer.next()).await.map_err(slow)? {
+        let mut emitted = 0;
+        while let Some(chunk) = timeout(IDLE_TIMEOUT, transfer.next()).await.map_err(slow)? {
             counter.add(&chunk.map_err(|error| error.to_string())?);
             let step = counter.bytes() * PROGRESS_STEPS / file.bytes.max(1);
-            while told < step {
-                told += 1;
+            while emitted < step {
+                emitted += 1;
                 cx.emit(counter.bytes()).await.map_err(|error| error.to_string())?;
             }
         }
@@ -69,28 +69,32 @@ impl JobHandler<Digest> for Digester {
 
 /// The event handler of `Digest` on control nodes. Reports each event to the parent before the event is
 /// acknowledged.
-pub(crate) struct Teller;
+pub(crate) struct EventReporter;
 
-impl EventHandler<Digest> for Teller {
+impl EventHandler<Digest> for EventReporter {
     /// The number of the task's events handled so far, on any control node.
     type State = u64;
 
     async fn event(&self, cx: &EventContext, seen: &mut u64, _: u64) {
         *seen += 1;
-        tell_handled(cx, cx.sequence, false);
+        report_handled(cx, cx.sequence, false);
     }
 
     async fn gap(&self, cx: &EventContext, _: &mut u64, missing: std::ops::RangeInclusive<u64>) {
-        tell(&Notice::Gap { worker: cx.worker.to_string(), from: *missing.start(), through: *missing.end() });
+        notify(&Notice::Gap {
+            worker: cx.worker.to_string(),
+            from: *missing.start(),
+            through: *missing.end(),
+        });
     }
 
     async fn ended(&self, cx: &EventContext, _: &mut u64, _: Result<Summary, TaskError<String>>) {
-        tell_handled(cx, cx.sequence, true);
+        report_handled(cx, cx.sequence, true);
     }
 }
 
-fn tell_handled(cx: &EventContext, sequence: u64, ended: bool) {
-    tell(&Notice::Handled(Handled {
+fn report_handled(cx: &EventContext, sequence: u64, ended: bool) {
+    notify(&Notice::Handled(Handled {
         worker: cx.worker.to_string(),
         task: format!("{}/{}", cx.generation, cx.task),
         sequence,

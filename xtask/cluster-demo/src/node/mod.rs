@@ -1,10 +1,10 @@
 //! A node process of the demo: a control node, which takes orders from the parent, or a worker, which does
 //! not.
 
-mod ask;
 mod digest;
 mod parent;
-mod parts;
+mod probes;
+mod scenarios;
 
 use std::path::Path;
 use std::time::Duration;
@@ -23,15 +23,17 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::AnyError;
-use crate::protocol::{Course, Errand, Moves, NodeOptions, Notice, Order, SECRET_VARIABLE, Summary, Tcp};
-use ask::ask;
-use digest::{Digest, Digester, File, Teller};
-use parent::tell;
-use parts::{data, jobs, topics};
+use crate::protocol::{
+    Moves, NodeOptions, Notice, Operation, Order, PublishPlan, SECRET_VARIABLE, Summary, Tcp,
+};
+use digest::{Digest, Digester, EventReporter, File};
+use parent::notify;
+use probes::probe_workers;
+use scenarios::{data, jobs, topics};
 
 pub(crate) const CLUSTER: &str = "demo";
 /// How long a leaving control node waits for its in-flight files and operations.
-const FINISH_PATIENCE: Duration = Duration::from_secs(10);
+const FINISH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The size of the chunks in which a file is read.
 const READ_BYTES: usize = 128 << 10;
 
@@ -60,8 +62,8 @@ async fn run_worker(options: NodeOptions, secret: &Secret, environment: Environm
         .config(config(&options))
         .job::<Digest>(Digester)
         .environment(environment);
-    let worker = parts::register(builder, &options).await?.start().await?;
-    tell(&Notice::Ready);
+    let worker = scenarios::register(builder, &options).await?.start().await?;
+    notify(&Notice::Ready);
     // A worker takes no orders. It runs until the parent closes its stdin.
     let mut lines = BufReader::new(stdin()).lines();
     while let Ok(Some(_)) = lines.next_line().await {}
@@ -81,25 +83,25 @@ async fn run_control(
         .expected_controls(options.expected)
         .config(config(&options))
         .job::<Digest>(Digester)
-        .events::<Digest>(Teller)
+        .events::<Digest>(EventReporter)
         .environment(environment)
         .start()
         .await?;
     // The dashboard connects as an operator.
     let operators = Server::start(control.clone(), None);
-    tell(&Notice::Ready);
+    notify(&Notice::Ready);
     let (workers, watched) = watch::channel(Vec::new());
-    tokio::spawn(tell_events(control.clone()));
-    tokio::spawn(tell_cluster(control.clone()));
-    tokio::spawn(tell_owners(control.clone(), watched.clone()));
-    let asking = tokio::spawn(ask(control.clone(), watched));
+    tokio::spawn(report_events(control.clone()));
+    tokio::spawn(report_cluster(control.clone()));
+    tokio::spawn(report_owners(control.clone(), watched.clone()));
+    let probing = tokio::spawn(probe_workers(control.clone(), watched));
     if options.drivers.has_job {
-        tokio::spawn(jobs::tell_job(control.clone()));
+        tokio::spawn(jobs::report_job(control.clone()));
     }
-    let course = watch::Sender::new(Course::default());
+    let plan = watch::Sender::new(PublishPlan::default());
     let writes_data = watch::Sender::new(false);
     if options.drivers.has_topics {
-        tokio::spawn(topics::run(control.clone(), course.subscribe()));
+        tokio::spawn(topics::run(control.clone(), plan.subscribe()));
     }
     let mut ships: JoinSet<()> = JoinSet::new();
     let mut lines = BufReader::new(stdin()).lines();
@@ -114,43 +116,43 @@ async fn run_control(
                 let control = control.clone();
                 ships.spawn(async move {
                     let result = ship(&control, &worker, &path).await.map_err(|error| error.to_string());
-                    tell(&Notice::Shipped { number, result });
+                    notify(&Notice::Shipped { number, result });
                 });
             }
-            Order::Errand { number, worker, errand } => {
-                ships.spawn(run_errand(control.clone(), number, worker, errand));
+            Order::Errand { number, worker, errand: operation } => {
+                ships.spawn(run_operation(control.clone(), number, worker, operation));
             }
             Order::Job { count } => apply_job(&control, count).await,
             Order::Topics(changed) => {
-                course.send_replace(changed);
+                plan.send_replace(changed);
             }
             Order::Data(order) => data::run(control.clone(), order, &writes_data).await,
             Order::Leave => {
-                asking.abort();
+                probing.abort();
                 writes_data.send_replace(false);
-                course.send_modify(|course| course.is_over = true);
+                plan.send_modify(|plan| plan.is_over = true);
                 // The parent resends the files that do not finish in time.
-                let _ = timeout(FINISH_PATIENCE, async { while ships.join_next().await.is_some() {} }).await;
-                tell(&Notice::Leaving);
+                let _ = timeout(FINISH_TIMEOUT, async { while ships.join_next().await.is_some() {} }).await;
+                notify(&Notice::Leaving);
                 break;
             }
             Order::Stop => break,
         }
     }
-    asking.abort();
+    probing.abort();
     operators.close().await;
     control.shutdown().await;
     Ok(())
 }
 
-async fn run_errand(control: Control, number: u64, worker: String, errand: Errand) {
-    let result = parts::run(&control, &worker, errand).await;
-    tell(&Notice::Done { number, result });
+async fn run_operation(control: Control, number: u64, worker: String, operation: Operation) {
+    let result = scenarios::run(&control, &worker, operation).await;
+    notify(&Notice::Done { number, result });
 }
 
 async fn apply_job(control: &Control, count: u32) {
     let result = jobs::apply(control, count).await.map_err(|error| error.to_string());
-    tell(&Notice::JobApplied { result });
+    notify(&Notice::JobApplied { result });
 }
 
 /// Starts a task on `worker`, streams the file at `path` to it, and returns the task's output.
@@ -177,29 +179,29 @@ async fn ship(control: &Control, worker: &str, path: &Path) -> Result<Summary, A
     Ok(summary)
 }
 
-async fn tell_events(control: Control) {
+async fn report_events(control: Control) {
     let mut events = control.subscribe();
     while let Some(event) = events.next().await {
         match event {
             ClusterEvent::Member(MemberEvent::Down(boot)) => {
-                tell(&Notice::Down { node: boot.node.to_string() })
+                notify(&Notice::Down { node: boot.node.to_string() })
             }
             ClusterEvent::Worker { worker, status, hosted } => {
-                tell(&Notice::Worker { worker: worker.to_string(), status, hosted: hosted.is_some() });
+                notify(&Notice::Worker { worker: worker.to_string(), status, hosted: hosted.is_some() });
             }
-            ClusterEvent::Redelivered { count } => tell(&Notice::Redelivered { count }),
+            ClusterEvent::Redelivered { count } => notify(&Notice::Redelivered { count }),
             _ => {}
         }
     }
 }
 
-async fn tell_cluster(control: Control) {
+async fn report_cluster(control: Control) {
     let mut cluster = control.cluster();
     loop {
         let view = cluster.borrow_and_update().clone();
         let active: Vec<&NodeId> = view.roster.active().map(|entry| &entry.node).collect();
         let alive = view.members.iter().map(|member| &member.boot.node).filter(|node| view.is_alive(node));
-        tell(&Notice::Cluster {
+        notify(&Notice::Cluster {
             boot: view.local.to_string(),
             alive: alive.map(ToString::to_string).collect(),
             active: active.iter().map(ToString::to_string).collect(),
@@ -210,9 +212,9 @@ async fn tell_cluster(control: Control) {
     }
 }
 
-async fn tell_owners(control: Control, mut workers: watch::Receiver<Vec<NodeId>>) {
+async fn report_owners(control: Control, mut workers: watch::Receiver<Vec<NodeId>>) {
     let mut ownership = control.ownership();
-    let mut told = Placement::default();
+    let mut reported = Placement::default();
     loop {
         let owners = ownership.borrow_and_update().clone();
         let names = workers.borrow_and_update().clone();
@@ -223,8 +225,8 @@ async fn tell_owners(control: Control, mut workers: watch::Receiver<Vec<NodeId>>
         let placement = owners.placement();
         let shares =
             placement.owner_nodes().iter().map(|node| (node.to_string(), placement.share(node))).collect();
-        tell(&Notice::Owners { acting, shares, moves: moves(&told, placement) });
-        told = placement.clone();
+        notify(&Notice::Owners { acting, shares, moves: moves(&reported, placement) });
+        reported = placement.clone();
         tokio::select! {
             biased;
             changed = ownership.changed() => if changed.is_err() { return },

@@ -5,7 +5,7 @@ use std::io::Write;
 use crate::protocol::Notice;
 
 /// Writes a notice to the parent and flushes it, so that it arrives even if this process is killed next.
-pub(crate) fn tell(notice: &Notice) {
+pub(crate) fn notify(notice: &Notice) {
     let Ok(mut line) = serde_json::to_string(notice) else { return };
     line.push('\n');
     let mut out = std::io::stdout().lock();

@@ -32,25 +32,25 @@ struct Page<'a> {
 /// Renders the HTML report. If the user quit before the dashboard was recorded, it contains only the results
 /// page.
 pub(crate) fn write(demo: &Demo, report: &Report, options: &Options) -> String {
-    let found = found(&Page {
+    let results = render_results(&Page {
         report,
         failures: report.failures(options),
-        seconds: demo.board.samples.seconds.iter().collect(),
+        seconds: demo.cluster.samples.seconds.iter().collect(),
         marks: &demo.journal.marks,
         snapshots: &demo.changes.snapshots,
         changes: &demo.changes.settled,
     });
-    demo.record.as_ref().map_or_else(|| alone(&found), |record| record.page(&found))
+    demo.record.as_ref().map_or_else(|| standalone(&results), |record| record.page(&results))
 }
 
 /// Wraps the results in an HTML document without the dashboard.
-fn alone(found: &str) -> String {
+fn standalone(results: &str) -> String {
     let head = "<head><meta charset=\"utf-8\"/><title>Phalanx demo results</title></head>";
-    format!("<!DOCTYPE html>\n<html lang=\"en\">{head}<body>{found}</body></html>\n")
+    format!("<!DOCTYPE html>\n<html lang=\"en\">{head}<body>{results}</body></html>\n")
 }
 
 /// Renders the results as an HTML fragment with its own styles, no scripts and no external resources.
-fn found(page: &Page<'_>) -> String {
+fn render_results(page: &Page<'_>) -> String {
     let mut html = format!("<style>{STYLE}</style><h2>Demo results</h2>");
     verdict(&mut html, page);
     html.push_str(
@@ -142,10 +142,10 @@ fn changes_table(html: &mut String, changes: &[Change]) {
             Some(settled_s) => format!("settled after {settled_s:.1} s"),
             None => "the next change began before this one settled".to_owned(),
         };
-        let (node, word) = (escaped(&change.node), change.kind.word());
+        let (node, verb) = (escaped(&change.node), change.kind.verb());
         add(
             html,
-            format_args!("<tr><th>{node} {word}</th><td>at {:.1} s</td><td>{settled}</td></tr>", change.at_s),
+            format_args!("<tr><th>{node} {verb}</th><td>at {:.1} s</td><td>{settled}</td></tr>", change.at_s),
         );
     }
     html.push_str("</table>");
@@ -155,7 +155,7 @@ fn changes_table(html: &mut String, changes: &[Change]) {
 fn row(html: &mut String, name: &str, value: &serde_json::Value) {
     match value {
         serde_json::Value::Object(inner) => {
-            inner.iter().for_each(|(part, value)| row(html, &format!("{name}.{part}"), value));
+            inner.iter().for_each(|(key, value)| row(html, &format!("{name}.{key}"), value));
         }
         serde_json::Value::Null => {}
         value => {

@@ -53,9 +53,9 @@ pub(crate) fn colour(control: &str) -> &'static str {
 }
 
 /// An SVG image that is being written.
-struct Picture(String);
+struct Svg(String);
 
-impl Picture {
+impl Svg {
     fn new(height: f64, label: &str) -> Self {
         let label = escaped(label);
         Self(format!("<svg viewBox=\"0 0 {WIDTH} {height:.0}\" role=\"img\" aria-label=\"{label}\">"))
@@ -92,74 +92,74 @@ struct Axes {
 
 impl Axes {
     fn x(&self, at_s: f64) -> f64 {
-        let part = ((at_s - self.from_s) / (self.until_s - self.from_s)).clamp(0.0, 1.0);
-        LEFT + part * (WIDTH - LEFT - RIGHT)
+        let fraction = ((at_s - self.from_s) / (self.until_s - self.from_s)).clamp(0.0, 1.0);
+        LEFT + fraction * (WIDTH - LEFT - RIGHT)
     }
 
     fn y(latency_us: f64) -> f64 {
-        let part =
+        let fraction =
             (latency_us.clamp(FLOOR_US, CEILING_US) / FLOOR_US).log10() / (CEILING_US / FLOOR_US).log10();
-        HEIGHT - BELOW - part * (HEIGHT - BELOW - ABOVE)
+        HEIGHT - BELOW - fraction * (HEIGHT - BELOW - ABOVE)
     }
 }
 
 /// Plots the latencies over time, with a numbered marker for each change to the cluster.
 pub(crate) fn latencies(seconds: &[&Second], marks: &[Mark]) -> String {
-    let mut picture = Picture::new(HEIGHT, "latency of requests over time");
+    let mut svg = Svg::new(HEIGHT, "latency of requests over time");
     let from_s = seconds.first().map_or(0.0, |second| second.at_s as f64);
     let until_s = seconds.last().map_or(0.0, |second| second.at_s as f64) + 1.0;
     let axes = Axes { from_s, until_s };
-    draw_axes(&mut picture, &axes);
+    draw_axes(&mut svg, &axes);
     for second in seconds.iter().filter(|second| second.failed > 0) {
         let x = axes.x(second.at_s as f64 + 0.5);
-        let (y, what) = (HEIGHT - BELOW - 6.0, second.failed);
-        picture.add(format_args!(
-            "<circle cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"4\" class=\"failed\"><title>{what} failed</title></circle>"
+        let (y, failed) = (HEIGHT - BELOW - 6.0, second.failed);
+        svg.add(format_args!(
+            "<circle cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"4\" class=\"failed\"><title>{failed} failed</title></circle>"
         ));
     }
-    draw_line(&mut picture, &axes, seconds, "p50", |second| second.p50_us);
-    draw_line(&mut picture, &axes, seconds, "p99", |second| second.p99_us);
+    draw_line(&mut svg, &axes, seconds, "p50", |second| second.p50_us);
+    draw_line(&mut svg, &axes, seconds, "p99", |second| second.p99_us);
     for (number, mark) in marks.iter().enumerate().filter(|(_, mark)| mark.at.as_secs_f64() >= from_s) {
         let x = axes.x(mark.at.as_secs_f64());
         let bottom = HEIGHT - BELOW;
-        picture.add(format_args!(
+        svg.add(format_args!(
             "<line x1=\"{x:.1}\" y1=\"{ABOVE}\" x2=\"{x:.1}\" y2=\"{bottom}\" class=\"mark\"/>"
         ));
         // Alternate between two heights, so that the numbers of adjacent marks do not overlap.
         let y = if number % 2 == 0 { 10.0 } else { 20.0 };
-        picture.text((x, y), "number", &(number + 1).to_string());
+        svg.text((x, y), "number", &(number + 1).to_string());
     }
-    picture.end()
+    svg.end()
 }
 
-fn draw_axes(picture: &mut Picture, axes: &Axes) {
+fn draw_axes(svg: &mut Svg, axes: &Axes) {
     let right = WIDTH - RIGHT;
     for (latency_us, label) in
         [(1e2, "0.1 ms"), (1e3, "1 ms"), (1e4, "10 ms"), (1e5, "100 ms"), (1e6, "1 s"), (1e7, "10 s")]
     {
         let y = Axes::y(latency_us);
-        picture.add(format_args!(
+        svg.add(format_args!(
             "<line x1=\"{LEFT}\" y1=\"{y:.1}\" x2=\"{right}\" y2=\"{y:.1}\" class=\"grid\"/>"
         ));
-        picture.text((LEFT - 8.0, y + 4.0), "left", label);
+        svg.text((LEFT - 8.0, y + 4.0), "left", label);
     }
     let step_s = step(axes.until_s - axes.from_s);
     let mut at_s = (axes.from_s / step_s).ceil() * step_s;
     while at_s <= axes.until_s {
-        picture.text((axes.x(at_s), HEIGHT - BELOW + 18.0), "number", &format!("{at_s} s"));
+        svg.text((axes.x(at_s), HEIGHT - BELOW + 18.0), "number", &format!("{at_s} s"));
         at_s += step_s;
     }
 }
 
 /// Returns a round tick interval, in seconds, that divides `total_s` into about ten steps.
-fn step(whole_s: f64) -> f64 {
+fn step(total_s: f64) -> f64 {
     let steps = [1.0, 2.0, 5.0, 10.0, 20.0, 30.0, 60.0, 120.0, 300.0];
-    steps.into_iter().find(|step| whole_s / step <= 12.0).unwrap_or(600.0)
+    steps.into_iter().find(|step| total_s / step <= 12.0).unwrap_or(600.0)
 }
 
 /// Draws one latency line, with a gap for each second in which no request was answered.
 fn draw_line(
-    picture: &mut Picture,
+    svg: &mut Svg,
     axes: &Axes,
     seconds: &[&Second],
     name: &str,
@@ -171,37 +171,37 @@ fn draw_line(
             format!("{x:.1},{y:.1}")
         };
         let points: Vec<String> = stretch.iter().map(point).collect();
-        picture.add(format_args!("<polyline points=\"{}\" class=\"{name}\"/>", points.join(" ")));
+        svg.add(format_args!("<polyline points=\"{}\" class=\"{name}\"/>", points.join(" ")));
     }
     if let Some(last) = seconds.iter().rfind(|second| second.answered > 0) {
         let y = Axes::y(latency_us(last) as f64) + 4.0;
-        picture.text((WIDTH - RIGHT + 8.0, y), &format!("right {name}-text"), name);
+        svg.text((WIDTH - RIGHT + 8.0, y), &format!("right {name}-text"), name);
     }
 }
 
 /// Plots one stacked bar of partition shares per snapshot, labelled with the number of workers that each
 /// control node hosted.
 pub(crate) fn ownership(snapshots: &[Snapshot]) -> String {
-    let mut picture = Picture::new(ROW * snapshots.len() as f64 + 6.0, "shares of the control nodes");
+    let mut svg = Svg::new(ROW * snapshots.len() as f64 + 6.0, "shares of the control nodes");
     let all = WIDTH - LEFT - RIGHT;
     for (row, snapshot) in snapshots.iter().enumerate() {
         let y = ROW * row as f64 + 4.0;
-        picture.text((LEFT - 8.0, y + 14.0), "left", &snapshot.label);
+        svg.text((LEFT - 8.0, y + 14.0), "left", &snapshot.label);
         let mut x = LEFT;
         for (control, share) in &snapshot.shares {
             let width = share * all;
-            picture.bar((x, y), width, colour(control));
+            svg.bar((x, y), width, colour(control));
             let workers = snapshot.workers.get(control).copied().unwrap_or(0);
             // Narrow bars get no label. The page's table has the same numbers.
             if width > 110.0 {
                 let name = control.trim_start_matches("control-");
-                let told = format!("{name}: {:.1} %, {workers} w", 100.0 * share);
-                picture.text((x + width / 2.0, y + 14.0), "inside", &told);
+                let caption = format!("{name}: {:.1} %, {workers} w", 100.0 * share);
+                svg.text((x + width / 2.0, y + 14.0), "inside", &caption);
             }
             x += width;
         }
     }
-    picture.end()
+    svg.end()
 }
 
 /// Plots the workers and partitions that each change moved, next to the minimum.
@@ -210,7 +210,7 @@ pub(crate) fn moves(changes: &[Change]) -> String {
         .iter()
         .filter_map(|change| {
             let (workers, partitions) = (change.workers?, change.partitions?);
-            let label = format!("{} {}", change.node, change.kind.word());
+            let label = format!("{} {}", change.node, change.kind.verb());
             Some((
                 label,
                 [
@@ -220,14 +220,14 @@ pub(crate) fn moves(changes: &[Change]) -> String {
             ))
         })
         .collect();
-    let mut picture = Picture::new(2.5 * ROW * measured.len() as f64 + 6.0, "moves compared with the ideal");
+    let mut svg = Svg::new(2.5 * ROW * measured.len() as f64 + 6.0, "moves compared with the ideal");
     let all = (WIDTH - LEFT - RIGHT) / 2.0 - 60.0;
     let most = |kind: usize| {
         measured.iter().map(|(_, bars)| bars[kind].1.max(bars[kind].2)).max().unwrap_or(0).max(1) as f64
     };
     for (row, (label, bars)) in measured.iter().enumerate() {
         let y = 2.5 * ROW * row as f64 + 4.0;
-        picture.text((LEFT - 8.0, y + 14.0), "left", label);
+        svg.text((LEFT - 8.0, y + 14.0), "left", label);
         for (kind, (noun, moved, ideal)) in bars.iter().enumerate() {
             let x = LEFT + kind as f64 * (all + 120.0);
             let scale = all / most(kind);
@@ -235,14 +235,14 @@ pub(crate) fn moves(changes: &[Change]) -> String {
                 (*moved, "#0e7490", format!("{moved} {noun}")),
                 (*ideal, "#9ca3af", format!("{ideal} ideal")),
             ];
-            for (line, (count, fill, told)) in rows.into_iter().enumerate() {
+            for (line, (count, fill, caption)) in rows.into_iter().enumerate() {
                 let (y, width) = (y + line as f64 * (BAR + 4.0), count as f64 * scale);
-                picture.bar((x, y), width, fill);
-                picture.text((x + width + 6.0, y + 14.0), "right", &told);
+                svg.bar((x, y), width, fill);
+                svg.text((x + width + 6.0, y + 14.0), "right", &caption);
             }
         }
     }
-    picture.end()
+    svg.end()
 }
 
 #[cfg(test)]
@@ -250,12 +250,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_could_end_a_tag_is_escaped() {
+    fn markup_characters_are_escaped() {
         assert_eq!(escaped("<a b=\"c\">&'\u{1b}[1m"), "&lt;a b=&quot;c&quot;&gt;&amp;&#39; [1m");
     }
 
     #[test]
-    fn a_higher_latency_is_higher_up_and_a_later_time_further_right() {
+    fn axes_grow_upward_and_rightward() {
         assert!(Axes::y(1_000.0) > Axes::y(2_000.0));
         assert!(Axes::y(CEILING_US * 9.0) >= ABOVE - 0.01, "an out-of-range latency is clamped to the plot");
         let axes = Axes { from_s: 0.0, until_s: 10.0 };
@@ -264,11 +264,11 @@ mod tests {
     }
 
     #[test]
-    fn a_line_breaks_where_nothing_was_answered() {
+    fn line_has_a_gap_where_no_request_was_answered() {
         let second = |at_s, answered| Second { at_s, answered, p50_us: 500, p99_us: 900, failed: 0 };
         let seconds = [second(0, 5), second(1, 5), second(2, 0), second(3, 5)];
-        let picture = latencies(&seconds.iter().collect::<Vec<_>>(), &[]);
-        assert_eq!(picture.matches("<polyline").count(), 4, "two lines with two segments each");
-        assert!(!picture.contains("NaN"));
+        let svg = latencies(&seconds.iter().collect::<Vec<_>>(), &[]);
+        assert_eq!(svg.matches("<polyline").count(), 4, "two lines with two segments each");
+        assert!(!svg.contains("NaN"));
     }
 }

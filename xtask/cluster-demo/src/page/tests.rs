@@ -8,7 +8,7 @@ use crate::protocol::Moves;
 use crate::report::{Findings, tests::report};
 
 /// Asserts that all tags are closed in the right order, and that text contains no unescaped angle brackets.
-fn must_be_well_formed(html: &str) {
+fn assert_well_formed(html: &str) {
     let mut open: Vec<&str> = Vec::new();
     let mut rest = html.strip_prefix("<!DOCTYPE html>").expect("the page starts with a doctype");
     while let Some(start) = rest.find('<') {
@@ -28,7 +28,7 @@ fn must_be_well_formed(html: &str) {
     assert!(open.is_empty(), "unclosed tags: {open:?}");
 }
 
-fn parts() -> (Report, Vec<Second>, Vec<Mark>, Vec<Snapshot>, Vec<Change>) {
+fn fixtures() -> (Report, Vec<Second>, Vec<Mark>, Vec<Snapshot>, Vec<Change>) {
     let second =
         |at_s| Second { at_s, answered: 10, failed: u64::from(at_s == 3), p50_us: 900, p99_us: 5_000 };
     let mark = |at_s, text: &str| Mark { at: Duration::from_secs(at_s), text: text.into() };
@@ -58,9 +58,9 @@ fn parts() -> (Report, Vec<Second>, Vec<Mark>, Vec<Snapshot>, Vec<Change>) {
 }
 
 #[test]
-fn a_page_is_well_formed_and_shows_what_was_found() {
-    let (report, seconds, marks, snapshots, changes) = parts();
-    let html = alone(&found(&Page {
+fn page_is_well_formed_and_shows_the_results() {
+    let (report, seconds, marks, snapshots, changes) = fixtures();
+    let html = standalone(&render_results(&Page {
         report: &report,
         failures: vec!["1 < 2".into()],
         seconds: seconds.iter().collect(),
@@ -68,7 +68,7 @@ fn a_page_is_well_formed_and_shows_what_was_found() {
         snapshots: &snapshots,
         changes: &changes,
     }));
-    must_be_well_formed(&html);
+    assert_well_formed(&html);
     assert_eq!(html.matches("class=\"mark\"").count(), 2, "each change has a marker");
     for shown in [
         "5.0 s: started control node control-4",
@@ -95,7 +95,7 @@ fn a_page_is_well_formed_and_shows_what_was_found() {
 }
 
 #[test]
-fn a_page_of_nothing_is_a_page() {
+fn empty_page_is_well_formed() {
     let report = report(Findings::default());
     let nothing = Page {
         report: &report,
@@ -105,7 +105,7 @@ fn a_page_of_nothing_is_a_page() {
         snapshots: &[],
         changes: &[],
     };
-    let html = alone(&found(&nothing));
-    must_be_well_formed(&html);
+    let html = standalone(&render_results(&nothing));
+    assert_well_formed(&html);
     assert!(!html.contains("NaN") && html.contains("Everything holds"));
 }

@@ -48,7 +48,7 @@ impl Script {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum ContainerErrand {
+pub(crate) enum ContainerOperation {
     /// Loads the image archive at this path on the worker.
     Load(PathBuf),
     Run(Script),

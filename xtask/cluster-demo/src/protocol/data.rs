@@ -34,7 +34,7 @@ impl Acknowledged {
 
 /// A control node's report in the data scenario.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum DataSaid {
+pub(crate) enum DataNotice {
     /// The result of creating the set.
     Created(Result<(), String>),
     /// The writes that were acknowledged since the last such notice.

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// An attempt of a job instance that a worker reports as running.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Held {
+pub(crate) struct RunningAttempt {
     pub(crate) instance: String,
     pub(crate) attempt: u64,
     pub(crate) worker: String,
@@ -12,9 +12,9 @@ pub(crate) struct Held {
 
 /// A control node's view of the demo's job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct JobSeen {
+pub(crate) struct JobSnapshot {
     /// The number of running instances according to the job's stored state.
     pub(crate) running: usize,
     /// The running attempts according to the workers.
-    pub(crate) held: Vec<Held>,
+    pub(crate) held: Vec<RunningAttempt>,
 }

@@ -2,9 +2,9 @@
 
 mod containers;
 mod data;
-mod errand;
 mod jobs;
 mod modules;
+mod operation;
 mod start;
 mod summary;
 mod topics;
@@ -17,16 +17,16 @@ use serde::{Deserialize, Serialize};
 
 #[cfg(all(feature = "docker", unix))]
 pub(crate) use containers::IMAGE;
-pub(crate) use containers::{ContainerErrand, ContainerOutcome, Script};
-pub(crate) use data::{Acknowledged, DataLoss, DataOrder, DataSaid};
-pub(crate) use errand::{Errand, Outcome};
-pub(crate) use jobs::{Held, JobSeen};
+pub(crate) use containers::{ContainerOperation, ContainerOutcome, Script};
+pub(crate) use data::{Acknowledged, DataLoss, DataNotice, DataOrder};
+pub(crate) use jobs::{JobSnapshot, RunningAttempt};
 #[cfg(feature = "wasm")]
 pub(crate) use modules::{FUNCTION, MODULE};
-pub(crate) use modules::{ModuleErrand, ModuleOutcome, Signed, VERSIONS};
+pub(crate) use modules::{ModuleOperation, ModuleOutcome, Signed, VERSIONS};
+pub(crate) use operation::{Operation, Outcome};
 pub(crate) use start::{DockerAccess, Drivers, NodeOptions, SECRET_VARIABLE, Tcp};
 pub(crate) use summary::{Counter, Summary};
-pub(crate) use topics::{Course, Published, Run, TopicsSaid, extend};
+pub(crate) use topics::{PublishPlan, Published, Run, TopicsNotice, extend};
 
 /// A command from the parent to a control node.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -37,11 +37,11 @@ pub(crate) enum Order {
     /// Sends the file at `path` to a new task on `worker`.
     Ship { number: u64, worker: String, path: PathBuf },
     /// Runs a WebAssembly or container operation on `worker`.
-    Errand { number: u64, worker: String, errand: Errand },
+    Errand { number: u64, worker: String, errand: Operation },
     /// Applies the demo's job with `count` instances.
     Job { count: u32 },
     /// Updates the instructions for the node's publisher.
-    Topics(Course),
+    Topics(PublishPlan),
     /// Runs a step of the data scenario.
     Data(DataOrder),
     /// Stops sending requests, finishes the work in flight, and then leaves the cluster gracefully.
@@ -81,11 +81,11 @@ pub(crate) enum Notice {
     /// The result of applying the demo's job.
     JobApplied { result: Result<(), String> },
     /// The current state of the demo's job.
-    Job(JobSeen),
+    Job(JobSnapshot),
     /// A report from a publisher or subscriber of the topics scenario.
-    Topics(TopicsSaid),
+    Topics(TopicsNotice),
     /// A report from a writer of the data scenario.
-    Data(DataSaid),
+    Data(DataNotice),
     /// The node has finished its work in flight, and is about to leave.
     Leaving,
     /// A line from the node's stderr. The parent creates this notice itself.

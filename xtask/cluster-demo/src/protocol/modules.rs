@@ -20,7 +20,7 @@ pub(crate) struct Signed {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum ModuleErrand {
+pub(crate) enum ModuleOperation {
     Push(Signed),
     /// Counts the words in `text`, using the default version if `version` is `None`.
     Call {

@@ -46,16 +46,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pieces_count_as_the_whole() {
+    fn summary_does_not_depend_on_chunking() {
         let text = b"one two\nthree  \n\nfour";
-        let mut whole = Counter::default();
-        whole.add(text);
+        let mut unsplit = Counter::default();
+        unsplit.add(text);
         for cut in 0..text.len() {
             let mut pieces = Counter::default();
             pieces.add(&text[..cut]);
             pieces.add(&text[cut..]);
-            assert_eq!(pieces.summary(), whole.summary());
+            assert_eq!(pieces.summary(), unsplit.summary());
         }
-        assert_eq!((whole.summary().lines, whole.summary().words), (3, 4));
+        assert_eq!((unsplit.summary().lines, unsplit.summary().words), (3, 4));
     }
 }

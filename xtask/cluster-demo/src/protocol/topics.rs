@@ -19,7 +19,7 @@ pub(crate) fn extend(runs: &mut Vec<Run>, number: u64) {
 
 /// The parent's current instructions to all publishers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Course {
+pub(crate) struct PublishPlan {
     /// The number of subscriptions so far. A message published in a round must reach every subscriber of that
     /// round or an earlier one. Nothing is published in round 0.
     pub(crate) round: u64,
@@ -29,7 +29,7 @@ pub(crate) struct Course {
 
 /// A report in the topics scenario, from a control node or from an MQTT client connected to it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) enum TopicsSaid {
+pub(crate) enum TopicsNotice {
     /// The control node's own subscribers are ready, and it accepts MQTT clients at `address`.
     Listening { address: SocketAddr },
     /// The subscriber `who` has subscribed, and must receive what is published from now on.
@@ -76,13 +76,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_told_in_the_order_in_which_they_came() {
+    fn runs_keep_the_order_of_arrival() {
         let mut published = Published::new("fleet/a/1/place".to_owned());
         for number in [1, 2, 3, 5, 4, 5, 6, u64::MAX, 0] {
             extend(&mut published.acknowledged, number);
         }
-        let told = published.take();
-        assert_eq!(told.acknowledged, [(1, 3), (5, 5), (4, 6), (u64::MAX, u64::MAX), (0, 0)]);
-        assert!(published.acknowledged.is_empty() && published.topic == told.topic);
+        let reported = published.take();
+        assert_eq!(reported.acknowledged, [(1, 3), (5, 5), (4, 6), (u64::MAX, u64::MAX), (0, 0)]);
+        assert!(published.acknowledged.is_empty() && published.topic == reported.topic);
     }
 }

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
+use crate::checks::{ContainersReport, DataReport, JobsReport, ModulesReport, TopicsReport};
 use crate::cluster::Change;
-use crate::options::{Options, Part};
-use crate::shown::{ContainersFound, DataFound, JobsFound, ModulesFound, TopicsFound};
+use crate::options::{Options, Scenario};
 
 /// The measurements after a control node was killed. Times count from the kill.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -100,7 +100,7 @@ impl JoinedControl {
 
 impl PausedControl {
     /// Returns whether the node regained its workers without restarting, and no worker has a second host.
-    fn is_back(&self) -> bool {
+    fn has_recovered(&self) -> bool {
         self.settled_ms.is_some() && self.owners_per_worker_max == 1 && !self.restarted
     }
 }
@@ -126,7 +126,7 @@ pub(crate) struct PausedControl {
 
 /// The measurements after a worker was frozen.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub(crate) struct SilentWorker {
+pub(crate) struct FrozenWorker {
     pub(crate) node: String,
     /// Milliseconds from the freeze until the worker's control node reported it as `NotConnected`.
     pub(crate) not_connected_ms: u64,
@@ -134,7 +134,7 @@ pub(crate) struct SilentWorker {
 
 /// The measurements after a control node was frozen and never resumed. Times count from the freeze.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub(crate) struct SilentControl {
+pub(crate) struct FrozenControl {
     pub(crate) node: String,
     /// Milliseconds until another control node reported it down.
     pub(crate) detected_ms: u64,
@@ -154,13 +154,13 @@ pub(crate) struct Findings {
     pub(crate) joined_worker: Option<JoinedWorker>,
     pub(crate) left_control: Option<LeftControl>,
     pub(crate) paused_control: Option<PausedControl>,
-    pub(crate) silent_worker: Option<SilentWorker>,
-    pub(crate) silent_control: Option<SilentControl>,
-    pub(crate) jobs: Option<JobsFound>,
-    pub(crate) topics: Option<TopicsFound>,
-    pub(crate) data: Option<DataFound>,
-    pub(crate) wasm: Option<ModulesFound>,
-    pub(crate) docker: Option<ContainersFound>,
+    pub(crate) silent_worker: Option<FrozenWorker>,
+    pub(crate) silent_control: Option<FrozenControl>,
+    pub(crate) jobs: Option<JobsReport>,
+    pub(crate) topics: Option<TopicsReport>,
+    pub(crate) data: Option<DataReport>,
+    pub(crate) wasm: Option<ModulesReport>,
+    pub(crate) docker: Option<ContainersReport>,
     /// The number of processes that exited unexpectedly.
     pub(crate) ended_by_themselves: u64,
     pub(crate) rss_bytes_max: u64,
@@ -170,17 +170,17 @@ pub(crate) struct Findings {
 
 impl Findings {
     /// Runs the checks of an optional scenario, calling `must` with each result and its description.
-    fn judge_shown(&self, part: Part, must: &mut impl FnMut(bool, &str)) {
-        match part {
-            Part::Jobs => {
+    fn check_scenario(&self, scenario: Scenario, must: &mut impl FnMut(bool, &str)) {
+        match scenario {
+            Scenario::Jobs => {
                 let jobs = self.jobs.clone().unwrap_or_default();
-                must(jobs.is_kept(), "a job keeps its instance count, and lost instances are replaced");
+                must(jobs.has_recovered(), "a job keeps its instance count, and lost instances are replaced");
                 must(jobs.doubled == 0, "no instance of a job runs twice in a stable cluster");
             }
-            Part::Topics => {
+            Scenario::Topics => {
                 let topics = self.topics.clone().unwrap_or_default();
                 must(
-                    topics.is_shown(),
+                    topics.is_exercised(),
                     "applications and MQTT clients publish, and over 90 % of the messages are acknowledged",
                 );
                 must(
@@ -191,41 +191,41 @@ impl Findings {
                 must(is_in_order, "no application receives a message twice or out of order");
                 must(topics.cut_off == 0, "no MQTT client is disconnected while all control nodes are alive");
                 must(
-                    topics.are_gone_given_up(),
+                    topics.forwarding_stopped_in_time(),
                     "forwarding to a lost control node stops within five seconds",
                 );
             }
-            Part::Data => {
+            Scenario::Data => {
                 let data = self.data.clone().unwrap_or_default();
                 must(
-                    data.is_kept(),
+                    data.is_durable(),
                     "every acknowledged object is intact, and every acknowledged record is applied \
                      exactly once",
                 );
             }
-            Part::Wasm => {
+            Scenario::Wasm => {
                 let wasm = self.wasm.clone().unwrap_or_default();
                 must(
-                    wasm.is_shown(),
+                    wasm.is_exercised(),
                     "the WebAssembly module is called, switched and rolled back on every worker",
                 );
                 must(
-                    wasm.is_right(),
+                    wasm.is_correct(),
                     "WebAssembly calls return correct results, and fail only because of a killed node",
                 );
                 must(wasm.modules_lost == 0, "no live worker loses a module");
             }
-            Part::Docker => {
+            Scenario::Docker => {
                 let docker = self.docker.clone().unwrap_or_default();
-                must(docker.is_shown(), "containers succeed, fail and are stopped at least once each");
+                must(docker.is_exercised(), "containers succeed, fail and are stopped at least once each");
                 must(
-                    docker.is_right(),
+                    docker.is_correct(),
                     "containers exit as expected, and container operations fail only because of a \
                      killed node",
                 );
                 must(docker.left == 0, "a worker that stops gracefully leaves no container behind");
             }
-            Part::Kill | Part::Join | Part::Pause | Part::Leave | Part::Silence => {}
+            Scenario::Kill | Scenario::Join | Scenario::Pause | Scenario::Leave | Scenario::Silence => {}
         }
     }
 }
@@ -263,53 +263,53 @@ impl Report {
     /// not complete, for example because the user quit early.
     pub(crate) fn failures(&self, options: &Options) -> Vec<String> {
         let mut failures = Vec::new();
-        let mut must = |holds: bool, what: &str| {
+        let mut must = |holds: bool, description: &str| {
             if !holds {
-                failures.push(what.to_owned());
+                failures.push(description.to_owned());
             }
         };
-        let found = &self.findings;
+        let findings = &self.findings;
         must(self.mismatches == 0 && self.lost == 0, "no result differs from the local computation");
         must(self.duplicates == 0, "no event is handled twice without a crash");
         must(self.gaps == 0, "no event of a surviving task is missing");
         must(self.orphans == 0, "no process is left running");
-        must(found.ended_by_themselves == 0, "no process exits unexpectedly");
-        if !found.script_done {
+        must(findings.ended_by_themselves == 0, "no process exits unexpectedly");
+        if !findings.script_done {
             return failures;
         }
         must(self.verified, "every file yields the correct result");
         must(self.requests > 0, "requests are answered");
-        for part in &options.parts {
-            match part {
-                Part::Kill => {
-                    let killed = &found.killed_control;
+        for scenario in &options.scenarios {
+            match scenario {
+                Scenario::Kill => {
+                    let killed = &findings.killed_control;
                     must(killed.is_some(), "the workers of the killed control node get new proxies");
-                    must(found.killed_worker.is_some(), "the killed worker is reported as not connected");
+                    must(findings.killed_worker.is_some(), "the killed worker is reported as not connected");
                 }
-                Part::Join => {
-                    let joined = &found.joined_control;
+                Scenario::Join => {
+                    let joined = &findings.joined_control;
                     must(joined.is_some(), "the new control node takes over its share of the partitions");
                     let unnoticed = joined.as_ref().is_none_or(JoinedControl::is_unnoticed);
                     must(unnoticed, "no request fails and no event is lost while workers move");
-                    must(found.joined_worker.is_some(), "the new worker gets a proxy");
+                    must(findings.joined_worker.is_some(), "the new worker gets a proxy");
                 }
-                Part::Leave => must(
-                    found.left_control.as_ref().is_some_and(LeftControl::is_unnoticed),
+                Scenario::Leave => must(
+                    findings.left_control.as_ref().is_some_and(LeftControl::is_unnoticed),
                     "a leaving control node hands over all its workers without any caller noticing",
                 ),
-                Part::Pause => must(
-                    found.paused_control.as_ref().is_some_and(PausedControl::is_back),
+                Scenario::Pause => must(
+                    findings.paused_control.as_ref().is_some_and(PausedControl::has_recovered),
                     "a frozen control node recovers, and is the only host of its workers again",
                 ),
-                Part::Silence => {
-                    must(found.silent_worker.is_some(), "a frozen worker is reported as not connected");
+                Scenario::Silence => {
+                    must(findings.silent_worker.is_some(), "a frozen worker is reported as not connected");
                     must(
-                        found.silent_control.is_some(),
+                        findings.silent_control.is_some(),
                         "a frozen control node is declared dead, and its workers fail over",
                     );
                 }
-                Part::Jobs | Part::Topics | Part::Data | Part::Wasm | Part::Docker => {
-                    found.judge_shown(*part, &mut must)
+                Scenario::Jobs | Scenario::Topics | Scenario::Data | Scenario::Wasm | Scenario::Docker => {
+                    findings.check_scenario(*scenario, &mut must)
                 }
             }
         }

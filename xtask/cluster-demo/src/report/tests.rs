@@ -30,8 +30,8 @@ pub(crate) fn report(findings: Findings) -> Report {
 }
 
 #[test]
-fn what_was_asked_for_and_not_found_is_a_failure() {
-    let options = Options { parts: [Part::Leave].into(), ..Options::default() };
+fn enabled_scenario_without_a_result_fails() {
+    let options = Options { scenarios: [Scenario::Leave].into(), ..Options::default() };
     let done = Findings { script_done: true, ..Findings::default() };
     assert_eq!(
         report(done.clone()).failures(&options),
@@ -46,46 +46,49 @@ fn what_was_asked_for_and_not_found_is_a_failure() {
 }
 
 #[test]
-fn what_was_shown_beside_files_is_judged() {
-    let options = Options { parts: [Part::Jobs, Part::Wasm, Part::Docker].into(), ..Options::default() };
-    let jobs = JobsFound { desired: 3, running_at_end: 3, replaced: 1, replaced_ms: Some(1), doubled: 0 };
-    let wasm = ModulesFound {
+fn optional_scenarios_are_checked() {
+    let options = Options {
+        scenarios: [Scenario::Jobs, Scenario::Wasm, Scenario::Docker].into(),
+        ..Options::default()
+    };
+    let jobs = JobsReport { desired: 3, running_at_end: 3, replaced: 1, replaced_ms: Some(1), doubled: 0 };
+    let wasm = ModulesReport {
         calls: 1,
         switched: 1,
         rolled_back: 1,
         workers_checked: 1,
         failed: 2,
         failed_by_kill: 2,
-        ..ModulesFound::default()
+        ..ModulesReport::default()
     };
     let docker =
-        ContainersFound { succeeded: 1, failed_as_told: 1, stopped: 1, ..ContainersFound::default() };
-    let judged = |jobs: &JobsFound, wasm: &ModulesFound, docker: &ContainersFound| {
+        ContainersReport { succeeded: 1, failed_as_told: 1, stopped: 1, ..ContainersReport::default() };
+    let failures = |jobs: &JobsReport, wasm: &ModulesReport, docker: &ContainersReport| {
         let (jobs, wasm, docker) = (Some(jobs.clone()), Some(wasm.clone()), Some(docker.clone()));
-        let found = Findings { script_done: true, jobs, wasm, docker, ..Findings::default() };
-        report(found).failures(&options).len()
+        let findings = Findings { script_done: true, jobs, wasm, docker, ..Findings::default() };
+        report(findings).failures(&options).len()
     };
-    assert_eq!(judged(&jobs, &wasm, &docker), 0, "failures caused by a kill are expected");
-    assert_eq!(judged(&JobsFound { doubled: 1, ..jobs.clone() }, &wasm, &docker), 1);
-    assert_eq!(judged(&JobsFound { running_at_end: 2, ..jobs.clone() }, &wasm, &docker), 1);
-    assert_eq!(judged(&jobs, &ModulesFound { failed: 3, ..wasm.clone() }, &docker), 1);
-    assert_eq!(judged(&jobs, &ModulesFound { wrong: 1, ..wasm.clone() }, &docker), 1);
-    assert_eq!(judged(&jobs, &ModulesFound { modules_lost: 1, ..wasm.clone() }, &docker), 1);
-    assert_eq!(judged(&jobs, &wasm, &ContainersFound { left: 1, ..docker.clone() }), 1);
-    assert_eq!(judged(&JobsFound::default(), &ModulesFound::default(), &ContainersFound::default()), 3);
+    assert_eq!(failures(&jobs, &wasm, &docker), 0, "failures caused by a kill are expected");
+    assert_eq!(failures(&JobsReport { doubled: 1, ..jobs.clone() }, &wasm, &docker), 1);
+    assert_eq!(failures(&JobsReport { running_at_end: 2, ..jobs.clone() }, &wasm, &docker), 1);
+    assert_eq!(failures(&jobs, &ModulesReport { failed: 3, ..wasm.clone() }, &docker), 1);
+    assert_eq!(failures(&jobs, &ModulesReport { wrong: 1, ..wasm.clone() }, &docker), 1);
+    assert_eq!(failures(&jobs, &ModulesReport { modules_lost: 1, ..wasm.clone() }, &docker), 1);
+    assert_eq!(failures(&jobs, &wasm, &ContainersReport { left: 1, ..docker.clone() }), 1);
+    assert_eq!(failures(&JobsReport::default(), &ModulesReport::default(), &ContainersReport::default()), 3);
 }
 
 #[test]
-fn the_keys_of_the_findings_stand_beside_the_others() {
+fn findings_are_flattened_in_the_json() {
     let json = serde_json::to_value(report(Findings::default())).unwrap();
     assert_eq!(json["formed_ms"], 0);
     assert!(json["killed_control"].is_null() && json["findings"].is_null());
 }
 
 #[test]
-fn messages_that_are_lost_with_their_control_node_are_no_failure() {
-    let options = Options { parts: [Part::Topics].into(), ..Options::default() };
-    let good = TopicsFound {
+fn messages_lost_with_their_control_node_are_not_a_failure() {
+    let options = Options { scenarios: [Scenario::Topics].into(), ..Options::default() };
+    let good = TopicsReport {
         programs: 1,
         connections: 1,
         acknowledged: 10,
@@ -93,17 +96,17 @@ fn messages_that_are_lost_with_their_control_node_are_no_failure() {
         unacknowledged: 1,
         cut_off_by_loss: 1,
         undelivered_by_loss: 1,
-        ..TopicsFound::default()
+        ..TopicsReport::default()
     };
-    let judged = |topics: TopicsFound| {
-        let found = Findings { script_done: true, topics: Some(topics), ..Findings::default() };
-        report(found).failures(&options).len()
+    let failures = |topics: TopicsReport| {
+        let findings = Findings { script_done: true, topics: Some(topics), ..Findings::default() };
+        report(findings).failures(&options).len()
     };
-    assert_eq!(judged(good.clone()), 0);
-    assert_eq!(judged(TopicsFound { missing: 1, ..good.clone() }), 1);
-    assert_eq!(judged(TopicsFound { twice: 1, ..good.clone() }), 1);
-    assert_eq!(judged(TopicsFound { out_of_order: 1, ..good.clone() }), 1);
-    assert_eq!(judged(TopicsFound { cut_off: 1, ..good.clone() }), 1);
-    assert_eq!(judged(TopicsFound { unacknowledged: 2, ..good }), 1);
-    assert_eq!(judged(TopicsFound::default()), 1);
+    assert_eq!(failures(good.clone()), 0);
+    assert_eq!(failures(TopicsReport { missing: 1, ..good.clone() }), 1);
+    assert_eq!(failures(TopicsReport { twice: 1, ..good.clone() }), 1);
+    assert_eq!(failures(TopicsReport { out_of_order: 1, ..good.clone() }), 1);
+    assert_eq!(failures(TopicsReport { cut_off: 1, ..good.clone() }), 1);
+    assert_eq!(failures(TopicsReport { unacknowledged: 2, ..good }), 1);
+    assert_eq!(failures(TopicsReport::default()), 1);
 }

@@ -14,9 +14,9 @@ pub(crate) struct Expected {
 }
 
 /// Lists the input files in `directory`, and computes their summaries.
-pub(crate) fn load(folder: &Path) -> std::io::Result<Vec<Expected>> {
+pub(crate) fn load(directory: &Path) -> std::io::Result<Vec<Expected>> {
     let mut expected = Vec::new();
-    for path in list(folder)? {
+    for path in list(directory)? {
         expected.push(Expected { summary: summary(&path)?, path });
     }
     Ok(expected)
@@ -37,19 +37,19 @@ pub(crate) fn summary(path: &Path) -> std::io::Result<Summary> {
 
 /// Returns the sorted paths of the files that git tracks in `directory`. If there are none, returns all files
 /// outside `.git` and `target`.
-fn list(folder: &Path) -> std::io::Result<Vec<PathBuf>> {
-    let git = Command::new("git").arg("-C").arg(folder).args(["ls-files", "-z"]).output();
+fn list(directory: &Path) -> std::io::Result<Vec<PathBuf>> {
+    let git = Command::new("git").arg("-C").arg(directory).args(["ls-files", "-z"]).output();
     let mut paths: Vec<PathBuf> = match git {
         Ok(output) if output.status.success() && !output.stdout.is_empty() => output
             .stdout
             .split(|byte| *byte == 0)
             .filter(|name| !name.is_empty())
-            .map(|name| folder.join(String::from_utf8_lossy(name).as_ref()))
+            .map(|name| directory.join(String::from_utf8_lossy(name).as_ref()))
             .filter(|path| path.is_file())
             .collect(),
         _ => {
             let mut found = Vec::new();
-            walk(folder, &mut found)?;
+            walk(directory, &mut found)?;
             found
         }
     };
@@ -57,8 +57,8 @@ fn list(folder: &Path) -> std::io::Result<Vec<PathBuf>> {
     Ok(paths)
 }
 
-fn walk(folder: &Path, found: &mut Vec<PathBuf>) -> std::io::Result<()> {
-    for entry in std::fs::read_dir(folder)? {
+fn walk(directory: &Path, found: &mut Vec<PathBuf>) -> std::io::Result<()> {
+    for entry in std::fs::read_dir(directory)? {
         let entry = entry?;
         let (name, kind) = (entry.file_name(), entry.file_type()?);
         if kind.is_dir() && name != ".git" && name != "target" {
@@ -75,16 +75,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_that_git_does_not_know_is_walked() {
-        let folder = tempfile::tempdir().unwrap();
+    fn directory_outside_git_is_walked() {
+        let directory = tempfile::tempdir().unwrap();
         for name in ["b.txt", "a/c.txt", "target/x", ".git/y"] {
-            let path = folder.path().join(name);
+            let path = directory.path().join(name);
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
             std::fs::write(path, "two words\n").unwrap();
         }
-        let expected = load(folder.path()).unwrap();
+        let expected = load(directory.path()).unwrap();
         let names: Vec<_> =
-            expected.iter().map(|file| file.path.strip_prefix(folder.path()).unwrap()).collect();
+            expected.iter().map(|file| file.path.strip_prefix(directory.path()).unwrap()).collect();
         assert_eq!(names, [Path::new("a/c.txt"), Path::new("b.txt")]);
         assert_eq!((expected[0].summary.lines, expected[0].summary.words), (1, 2));
     }

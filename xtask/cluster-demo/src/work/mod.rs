@@ -6,20 +6,20 @@ mod input;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
 
-use crate::cluster::Board;
+use crate::cluster::ClusterState;
 use crate::protocol::Summary;
 
 pub(crate) use input::{Expected, load};
 
 /// The number of files in flight per available control node.
-const FLIGHTS_PER_CONTROL: usize = 2;
+const IN_FLIGHT_PER_CONTROL: usize = 2;
 
 /// The number of attempts after which a file counts as lost.
 const TRIES_MAX: u32 = 100;
 
 /// A file that is being sent to a worker.
 #[derive(Debug, Clone)]
-pub(crate) struct Flight {
+pub(crate) struct Transfer {
     file: usize,
     pub(crate) control: String,
     pub(crate) worker: String,
@@ -38,7 +38,7 @@ pub(crate) struct Work {
     files: Vec<Expected>,
     queue: VecDeque<usize>,
     tries: BTreeMap<usize, u32>,
-    flights: BTreeMap<u64, Flight>,
+    in_flight: BTreeMap<u64, Transfer>,
     next: u64,
     random: u64,
     verified: BTreeSet<usize>,
@@ -57,7 +57,7 @@ impl Work {
             queue: (0..files.len()).collect(),
             files,
             tries: BTreeMap::new(),
-            flights: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
             next: 1,
             random: seed,
             verified: BTreeSet::new(),
@@ -80,16 +80,16 @@ impl Work {
     }
 
     pub(crate) fn is_idle(&self) -> bool {
-        self.flights.is_empty()
+        self.in_flight.is_empty()
     }
 
-    pub(crate) fn flights(&self) -> impl Iterator<Item = &Flight> {
-        self.flights.values()
+    pub(crate) fn in_flight(&self) -> impl Iterator<Item = &Transfer> {
+        self.in_flight.values()
     }
 
     /// Starts the next pass if the current one is complete.
     pub(crate) fn refill(&mut self) {
-        if self.queue.is_empty() && self.flights.is_empty() {
+        if self.queue.is_empty() && self.in_flight.is_empty() {
             self.passes += 1;
             self.tries.clear();
             self.queue = (0..self.files.len()).collect();
@@ -97,19 +97,20 @@ impl Work {
     }
 
     /// Returns the files to send now, and records them as in flight.
-    pub(crate) fn shipments(&mut self, board: &Board) -> Vec<Shipment> {
-        let controls: Vec<&String> = board.fit_controls().collect();
+    pub(crate) fn shipments(&mut self, cluster: &ClusterState) -> Vec<Shipment> {
+        let controls: Vec<&String> = cluster.available_controls().collect();
         let workers: Vec<&String> =
-            board.workers.iter().filter(|worker| board.host(worker).is_some()).collect();
+            cluster.workers.iter().filter(|worker| cluster.host(worker).is_some()).collect();
         let mut shipments = Vec::new();
-        while self.flights.len() < FLIGHTS_PER_CONTROL * controls.len() && !workers.is_empty() {
+        while self.in_flight.len() < IN_FLIGHT_PER_CONTROL * controls.len() && !workers.is_empty() {
             let Some(file) = self.queue.pop_front() else { break };
             let control = controls[self.choose(controls.len())].clone();
             let worker = workers[self.choose(workers.len())].clone();
             let number = self.next;
             self.next += 1;
             let path = self.files[file].path.clone();
-            self.flights.insert(number, Flight { file, control: control.clone(), worker: worker.clone() });
+            self.in_flight
+                .insert(number, Transfer { file, control: control.clone(), worker: worker.clone() });
             shipments.push(Shipment { number, control, worker, path });
         }
         shipments
@@ -117,38 +118,38 @@ impl Work {
 
     /// Handles a control node's result for transfer `number`.
     pub(crate) fn handle_shipped(&mut self, number: u64, result: &Result<Summary, String>) {
-        let Some(flight) = self.flights.remove(&number) else { return };
+        let Some(transfer) = self.in_flight.remove(&number) else { return };
         match result {
-            Ok(summary) if *summary == self.files[flight.file].summary => {
-                self.verified.insert(flight.file);
+            Ok(summary) if *summary == self.files[transfer.file].summary => {
+                self.verified.insert(transfer.file);
                 self.bytes += summary.bytes;
-                *self.done_on.entry(flight.worker).or_default() += 1;
+                *self.done_on.entry(transfer.worker).or_default() += 1;
             }
             // If the file was edited since it was first read, update the expected summary and send it again.
-            Ok(_) => match input::summary(&self.files[flight.file].path) {
-                Ok(now) if now != self.files[flight.file].summary => {
-                    self.files[flight.file].summary = now;
-                    self.queue.push_back(flight.file);
+            Ok(_) => match input::summary(&self.files[transfer.file].path) {
+                Ok(now) if now != self.files[transfer.file].summary => {
+                    self.files[transfer.file].summary = now;
+                    self.queue.push_back(transfer.file);
                 }
                 _ => self.mismatches += 1,
             },
-            Err(_) => self.again(flight.file),
+            Err(_) => self.retry(transfer.file),
         }
     }
 
     /// Requeues the files that were in flight on or through a lost node.
     pub(crate) fn node_lost(&mut self, node: &str) {
-        let gone = |flight: &Flight| flight.control == node || flight.worker == node;
+        let gone = |transfer: &Transfer| transfer.control == node || transfer.worker == node;
         let lost: Vec<u64> =
-            self.flights.iter().filter(|(_, flight)| gone(flight)).map(|(number, _)| *number).collect();
+            self.in_flight.iter().filter(|(_, transfer)| gone(transfer)).map(|(number, _)| *number).collect();
         for number in lost {
-            if let Some(flight) = self.flights.remove(&number) {
-                self.again(flight.file);
+            if let Some(transfer) = self.in_flight.remove(&number) {
+                self.retry(transfer.file);
             }
         }
     }
 
-    fn again(&mut self, file: usize) {
+    fn retry(&mut self, file: usize) {
         let tries = self.tries.entry(file).or_default();
         *tries += 1;
         if *tries >= TRIES_MAX {

@@ -6,13 +6,13 @@ use std::process::{Command, Output};
 use serde_json::Value;
 
 /// Runs the demo headless until its scenarios are complete. Returns its output and JSON report.
-pub(crate) fn demo(folder: &Path, arguments: &[&str]) -> (Output, Value) {
-    let json = folder.join("out.json");
+pub(crate) fn demo(directory: &Path, arguments: &[&str]) -> (Output, Value) {
+    let json = directory.join("out.json");
     let output = Command::new(env!("CARGO_BIN_EXE_cluster-demo"))
         .args(["--headless", "--seconds", "1", "--json"])
         .arg(&json)
         .arg("--report")
-        .arg(page(folder))
+        .arg(page(directory))
         .args(arguments)
         .output()
         .expect("the demo executable can be run");
@@ -21,13 +21,13 @@ pub(crate) fn demo(folder: &Path, arguments: &[&str]) -> (Output, Value) {
 }
 
 /// Returns the path of the HTML report.
-pub(crate) fn page(folder: &Path) -> PathBuf {
-    folder.join("page.html")
+pub(crate) fn page(directory: &Path) -> PathBuf {
+    directory.join("page.html")
 }
 
 /// Creates the input files, including an empty one and one of several chunks. Returns their directory.
-pub(crate) fn input(folder: &Path) -> String {
-    let input = folder.join("input");
+pub(crate) fn input(directory: &Path) -> String {
+    let input = directory.join("input");
     std::fs::create_dir(&input).expect("the input directory can be created");
     for number in 0..40_usize {
         let text = format!("line {number} of some words\n").repeat(number * number);
@@ -37,18 +37,18 @@ pub(crate) fn input(folder: &Path) -> String {
     input.display().to_string()
 }
 
-pub(crate) fn must_hold((output, report): &(Output, Value)) {
-    let said = String::from_utf8_lossy(&output.stdout);
-    let complained = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{said}\n{complained}");
-    assert_eq!(report["verified"], true, "{said}");
-    assert_eq!(report["files"], 41, "{said}");
-    for nothing in ["mismatches", "duplicates", "gaps", "orphans"] {
-        assert_eq!(report[nothing], 0, "{nothing}: {said}\n{complained}");
+pub(crate) fn assert_passed((output, report): &(Output, Value)) {
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{stdout}\n{stderr}");
+    assert_eq!(report["verified"], true, "{stdout}");
+    assert_eq!(report["files"], 41, "{stdout}");
+    for key in ["mismatches", "duplicates", "gaps", "orphans"] {
+        assert_eq!(report[key], 0, "{key}: {stdout}\n{stderr}");
     }
 }
 
-pub(crate) fn must_have((output, report): &(Output, Value), findings: &[&str]) {
+pub(crate) fn assert_has_findings((output, report): &(Output, Value), findings: &[&str]) {
     for finding in findings {
         assert!(report[finding].is_object(), "{finding}: {}", String::from_utf8_lossy(&output.stdout));
     }

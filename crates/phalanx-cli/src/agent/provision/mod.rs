@@ -12,7 +12,9 @@ mod survey;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use phalanx::{ClusterEvent, Control, Entropy, NodeId, NodeSummary, Right, Rights, SystemEntropy};
+use phalanx::{
+    ClusterEvent, Control, Entropy, NodeId, NodeSummary, OperatorRole, Permissions, SystemEntropy,
+};
 use phalanx_operator::forms::Trouble;
 use phalanx_operator::forms::leaving::{DrainKind, Leaving, Listener};
 use phalanx_operator::{Door, Visitor};
@@ -63,7 +65,7 @@ pub(super) async fn run(control: Control, provision: Provision, cluster: String)
                 Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
                 Err(_) => {}
             },
-            _ = surveys.tick() => this.turn().await,
+            _ = surveys.tick() => this.run_survey().await,
             Some(event) = events.next() => {
                 this.follow(&event);
                 continue;
@@ -82,9 +84,9 @@ impl Provisioner {
     fn is_responsible(&self) -> bool {
         let control = &self.control;
         let work = NodeId::new(EVENT).expect("the name of the event is a valid name");
-        let knows_all = control.knowledge().borrow().is_whole && control.formation().borrow().is_formed();
+        let is_in_sync = control.sync_state().borrow().is_whole && control.formation().borrow().is_formed();
         let has_majority = control.cluster().borrow().majority;
-        knows_all
+        is_in_sync
             && has_majority
             && control.ownership().borrow().acting_owner(&work).as_ref() == Some(control.id())
     }
@@ -107,7 +109,7 @@ impl Provisioner {
         }
     }
 
-    async fn turn(&mut self) {
+    async fn run_survey(&mut self) {
         let was_acting = self.is_acting;
         self.is_acting = self.is_responsible();
         if !self.is_acting {
@@ -123,7 +125,7 @@ impl Provisioner {
         }
         let prefix = &self.provision.prefix;
         let Some((seen, nodes)) = survey::survey(&self.control, prefix).await else { return };
-        let orders = self.plan.handle_seen(now(), &seen, || new_name(prefix));
+        let orders = self.plan.handle_snapshot(now(), &seen, || new_name(prefix));
         let cancelled = self.draining.extract_if(.., |worker, _| !self.plan.is_draining(worker));
         cancelled.for_each(|(_, drain)| drain.abort());
         for order in orders {
@@ -166,7 +168,7 @@ impl Provisioner {
         }
         let (control, name) = (self.control.clone(), worker.clone());
         let drain = self.drains.spawn(async move {
-            let outcome = async { leaving(&control, &name).await?.drain(DRAIN_MAX, None).await };
+            let outcome = async { drain_operation(&control, &name).await?.drain(DRAIN_MAX, None).await };
             let outcome = Box::pin(outcome).await;
             (name, outcome)
         });
@@ -190,7 +192,7 @@ impl Provisioner {
 
     async fn stop_drained(&mut self, worker: &NodeId) {
         // The `start` and `stop` programs for other machines may have run for minutes since the drain.
-        let confirmed = async { leaving(&self.control, worker).await?.confirm_drained().await };
+        let confirmed = async { drain_operation(&self.control, worker).await?.confirm_drained().await };
         match Box::pin(confirmed).await {
             Ok(()) => self.stop(worker).await,
             Err(error) => self.keep(worker, &error),
@@ -220,15 +222,15 @@ impl Provisioner {
         }
     }
 
-    fn report(&self, worker: &NodeId, what: &str, outcome: &Result<(), program::Failure>) {
+    fn report(&self, worker: &NodeId, action: &str, outcome: &Result<(), program::Failure>) {
         match outcome {
-            Ok(()) => tracing::info!(%worker, "ran the provisioning program to {what} a worker"),
-            Err(failure) => tracing::warn!(%worker, "cannot {what} a worker: {failure}"),
+            Ok(()) => tracing::info!(%worker, "ran the provisioning program to {action} a worker"),
+            Err(failure) => tracing::warn!(%worker, "cannot {action} a worker: {failure}"),
         }
         // Events reach every worker, so they omit the program's output, which may reveal details of the cloud
         // account.
         let error = outcome.as_ref().err().map(|failure| &failure.summary);
-        let event = json!({ "worker": worker.as_str(), "what": what, "error": error });
+        let event = json!({ "worker": worker.as_str(), "what": action, "error": error });
         if let Err(error) = self.control.publish(EVENT, event.to_string()) {
             tracing::debug!(%error, "cannot publish a provisioning event");
         }
@@ -237,8 +239,9 @@ impl Provisioner {
 
 /// Creates the drain operation for a worker. `phalanx node drain` uses the same one, so the same safety
 /// checks apply.
-async fn leaving(control: &Control, worker: &NodeId) -> Result<Leaving<Quiet>, Trouble> {
-    let client = Door::new(control).client(Visitor::new("provision", Rights::new(Right::Admin))).await?;
+async fn drain_operation(control: &Control, worker: &NodeId) -> Result<Leaving<Quiet>, Trouble> {
+    let client =
+        Door::new(control).client(Visitor::new("provision", Permissions::new(OperatorRole::Admin))).await?;
     Ok(Leaving::new(client, worker, Quiet).await?.with_kind(DrainKind::ScaleDown))
 }
 

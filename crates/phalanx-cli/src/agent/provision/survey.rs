@@ -7,16 +7,16 @@ use phalanx::{Control, Count, InstanceRecord, InstanceState, Job, NodeId, NodeSt
 use phalanx_data::SetName;
 use phalanx_operator::forms::leaving::{DrainKind, is_per_node, stores_replicas};
 
-use super::plan::{Seen, SeenWorker};
+use super::plan::{Snapshot, WorkerSnapshot};
 
 /// Maximum number of workers whose tasks are queried concurrently.
 const QUERIES_MAX: usize = 32;
 
 /// Surveys the cluster, and returns a snapshot and the list of all workers. Returns `None` if a live control
 /// node does not respond, because its workers would appear lost.
-pub(super) async fn survey(control: &Control, prefix: &str) -> Option<(Seen, Vec<NodeSummary>)> {
+pub(super) async fn survey(control: &Control, prefix: &str) -> Option<(Snapshot, Vec<NodeSummary>)> {
     let nodes = control.nodes().await;
-    if nodes.silent.iter().any(|silent| control.cluster().borrow().is_alive(silent)) {
+    if nodes.silent.iter().any(|unreachable| control.cluster().borrow().is_alive(unreachable)) {
         return None;
     }
     let jobs = control.jobs().list().await;
@@ -26,29 +26,31 @@ pub(super) async fn survey(control: &Control, prefix: &str) -> Option<(Seen, Vec
         .iter()
         .filter(|node| is_ours(&node.node, prefix) && node.status != NodeStatus::NotConnected);
     let retrying: BTreeSet<&NodeId> = jobs.iter().flat_map(pending).filter_map(failed_on).collect();
-    let ours: Vec<_> =
-        ours.map(|node| seen_worker(control, node, per_node_jobs, retrying.contains(&node.node))).collect();
+    let ours: Vec<_> = ours
+        .map(|node| worker_snapshot(control, node, per_node_jobs, retrying.contains(&node.node)))
+        .collect();
     let ready = nodes.nodes.iter().filter(|node| node.status == NodeStatus::Ready);
     let ready: BTreeSet<&NodeId> = ready.map(|node| &node.node).collect();
     let workers = stream::iter(ours).buffer_unordered(QUERIES_MAX).collect().await;
     let missing = control.missing().into_iter().filter(|worker| is_ours(&worker.node, prefix));
     // The classes of a missing worker may be unknown.
-    let missing = missing.map(|it| (it.node.clone(), it.classes.is_empty() || stores_replicas(&it.classes)));
-    let seen = Seen {
+    let missing = missing
+        .map(|worker| (worker.node.clone(), worker.classes.is_empty() || stores_replicas(&worker.classes)));
+    let snapshot = Snapshot {
         workers,
         missing: missing.collect(),
         waiting: jobs.iter().map(|job| waiting(job, &ready)).sum(),
         has_sets: !control.data_sets().list().is_empty(),
     };
-    Some((seen, nodes.nodes))
+    Some((snapshot, nodes.nodes))
 }
 
-async fn seen_worker(
+async fn worker_snapshot(
     control: &Control,
     node: &NodeSummary,
     per_node_jobs: usize,
     awaits_restart: bool,
-) -> (NodeId, SeenWorker) {
+) -> (NodeId, WorkerSnapshot) {
     let is_idle = match node.tasks as usize {
         _ if awaits_restart && node.status == NodeStatus::Ready => false,
         0 => true,
@@ -62,7 +64,7 @@ async fn seen_worker(
     let is_cordoned = node.status != NodeStatus::Ready && !is_drained;
     (
         node.node.clone(),
-        SeenWorker { is_idle, is_cordoned, is_drained, has_data: stores_replicas(&node.classes) },
+        WorkerSnapshot { is_idle, is_cordoned, is_drained, has_data: stores_replicas(&node.classes) },
     )
 }
 

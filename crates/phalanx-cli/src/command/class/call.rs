@@ -6,7 +6,7 @@ use phalanx_drivers::wasm::Entry;
 use serde_json::json;
 
 use super::client;
-use crate::command::input::bytes_of;
+use crate::command::input::read_payload;
 use crate::exit::Failure;
 use crate::output::{Format, FormatArguments, RawArguments, json as forms, print_json, print_value};
 use crate::target::Target;
@@ -40,8 +40,8 @@ pub(super) struct Call {
 
 impl Call {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let input = bytes_of(self.input, INPUT_BYTES_MAX)?
-            .map_err(|words| Failure::failed(format!("{words} for a call: send it as a file instead")))?;
+        let input = read_payload(self.input, INPUT_BYTES_MAX)?
+            .map_err(|message| Failure::failed(format!("{message} for a call: send it as a file instead")))?;
         let mut entry = Entry::new(&self.module, &self.function);
         entry.version = self.version;
         let returned = client(&self.target, &self.node).await?.call(entry, input).await?;

@@ -30,17 +30,18 @@ pub(super) struct Keygen {
 
 impl Keygen {
     pub(super) fn run(self) -> Result<(), Failure> {
-        let wrong = |error: std::io::Error| Failure::failed(format!("{}: {error}", self.file.display()));
+        let write_error =
+            |error: std::io::Error| Failure::failed(format!("{}: {error}", self.file.display()));
         let (signer, seed) = Signer::generate(&SystemEntropy::new());
         let seed = Zeroizing::new(seed);
         let mut text = Zeroizing::new(String::with_capacity(2 * seed.len() + 1));
         for byte in seed.iter() {
-            let digit = |half: u8| char::from_digit(half.into(), 16).unwrap_or_default();
+            let digit = |nibble: u8| char::from_digit(nibble.into(), 16).unwrap_or_default();
             text.extend([digit(byte >> 4), digit(byte & 0xf)]);
         }
         text.push('\n');
         let opened = OpenOptions::new().write(true).create_new(true).mode(MODE).open(&self.file);
-        opened.and_then(|mut file| file.write_all(text.as_bytes())).map_err(wrong)?;
+        opened.and_then(|mut file| file.write_all(text.as_bytes())).map_err(write_error)?;
         match self.format.output {
             Format::Json => print_json(&json!({"key": signer.key().to_string()})),
             Format::Table => print(&format!("{}\n", signer.key())),

@@ -140,20 +140,20 @@ impl List {
 
 impl Push {
     async fn run(self) -> Result<(), Failure> {
-        let wrong = |error: std::io::Error| Failure::usage(format!("{}: {error}", self.file.display()));
-        let length = std::fs::metadata(&self.file).map_err(wrong)?.len();
+        let read_error = |error: std::io::Error| Failure::usage(format!("{}: {error}", self.file.display()));
+        let length = std::fs::metadata(&self.file).map_err(read_error)?.len();
         if length > MODULE_BYTES_MAX {
-            let words = format!(
+            let message = format!(
                 "{}: the module is {}, which is more than any worker accepts",
                 self.file.display(),
                 Size(length)
             );
-            return Err(Failure::usage(words));
+            return Err(Failure::usage(message));
         }
-        let bytes = std::fs::read(&self.file).map_err(wrong)?;
+        let bytes = std::fs::read(&self.file).map_err(read_error)?;
         let text = SecretText::from_file(&self.key)?;
         if let Some(warning) = &text.warning {
-            say!("phalanx: {warning}");
+            errln!("phalanx: {warning}");
         }
         let signer = Signer::from_seed(&*text.seed()?);
         let signed = signer.sign(&self.module, &self.version, bytes).map_err(Failure::usage)?;
@@ -161,7 +161,7 @@ impl Push {
         match self.format.output {
             Format::Json => print_json(&version(&pushed)),
             Format::Table => {
-                say!("{}: {} {}, {}, verified", self.node, self.module, pushed.version, Size(pushed.bytes));
+                errln!("{}: {} {}, {}, verified", self.node, self.module, pushed.version, Size(pushed.bytes));
                 Ok(())
             }
         }
@@ -171,7 +171,7 @@ impl Push {
 impl Version {
     async fn switch(self) -> Result<(), Failure> {
         client(&self.target, &self.node).await?.switch(&self.module, &self.version).await?;
-        is_default(&self.node, &self.module, &self.version, self.format.output)
+        print_default(&self.node, &self.module, &self.version, self.format.output)
     }
 
     async fn remove(self) -> Result<(), Failure> {
@@ -200,16 +200,16 @@ impl RollBack {
             }
         };
         let version = client.roll_back(&self.module, &from).await?;
-        is_default(&self.node, &self.module, &version, self.format.output)
+        print_default(&self.node, &self.module, &version, self.format.output)
     }
 }
 
 /// Prints which version of a module is now the default.
-fn is_default(node: &NodeId, module: &str, version: &str, format: Format) -> Result<(), Failure> {
+fn print_default(node: &NodeId, module: &str, version: &str, format: Format) -> Result<(), Failure> {
     match format {
         Format::Json => print_json(&json!({"module": module, "default": version})),
         Format::Table => {
-            say!("{node}: the default version of {module} is now {version}");
+            errln!("{node}: the default version of {module} is now {version}");
             Ok(())
         }
     }
@@ -240,7 +240,7 @@ fn module(module: &ModuleInfo) -> Value {
 
 fn table(modules: &[ModuleInfo]) -> Table {
     let mut table = Table::new(&["MODULE", "VERSION", "DEFAULT", "SIZE", "SIGNER", "RUNNING", "BLAKE3"])
-        .keeps(&["MODULE", "VERSION", "DEFAULT"]);
+        .key_columns(&["MODULE", "VERSION", "DEFAULT"]);
     for module in modules {
         for version in &module.versions {
             let is_default = module.defaults.last() == Some(&version.version);

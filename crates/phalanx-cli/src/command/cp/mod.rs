@@ -1,8 +1,8 @@
 //! `phalanx cp`: copies files and directories to and from workers.
 
-mod left_out;
-mod place;
-mod way;
+mod connection;
+mod location;
+mod skipped;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -18,12 +18,12 @@ use tokio::time::Instant;
 
 use crate::command::progress::{Bar, Bars};
 use crate::exit::{Exit, Failure};
-use crate::output::{Format, FormatArguments, json as forms, print_json, visible};
+use crate::output::{Format, FormatArguments, escape, json as forms, print_json};
 use crate::size::Size;
 use crate::target::Target;
-use left_out::LeftOut;
-use place::{Place, There, path_here};
-use way::{Way, may_pass};
+use connection::{Connection, is_retryable};
+use location::{Location, RemotePath, local_destination};
+use skipped::Skipped;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -36,10 +36,10 @@ Examples: phalanx cp model.bin camera-7:models/v2/
 pub(crate) struct Arguments {
     /// File or directory to copy
     #[arg(value_name = "SRC")]
-    from: Place,
+    from: Location,
     /// Destination path
     #[arg(value_name = "DST")]
-    to: Place,
+    to: Location,
     /// Copy directories recursively
     #[arg(short, long)]
     recursive: bool,
@@ -50,122 +50,125 @@ pub(crate) struct Arguments {
 }
 
 /// The result of the copy to or from one worker.
-struct Copied {
+struct CopyResult {
     node: NodeId,
     outcome: Result<Receipt, FilesClientError>,
-    took: Duration,
+    elapsed: Duration,
 }
 
 impl Arguments {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let (bars, left_out) = (Bars::new(self.format.output), LeftOut::default());
+        let (bars, skipped) = (Bars::new(self.format.output), Skipped::default());
         let copied = match (self.from, self.to) {
-            (Place::Here(from), Place::There(to)) => {
+            (Location::Local(from), Location::Remote(to)) => {
                 check_source(&from, self.recursive)?;
-                send(&mut Way::open(&self.target).await?, &from, &to, (&bars, &left_out)).await?
+                upload(&mut Connection::open(&self.target).await?, &from, &to, (&bars, &skipped)).await?
             }
-            (Place::There(from), Place::Here(to)) => {
+            (Location::Remote(from), Location::Local(to)) => {
                 let [node] = &from.nodes[..] else {
                     return Err(Failure::usage("can only copy from one worker at a time"));
                 };
-                let to = path_here(&to, from.name());
-                let mut way = Way::open(&self.target).await?;
-                vec![get(&mut way, node, &from, &to, self.recursive, (&bars, &left_out)).await?]
+                let to = local_destination(&to, from.name());
+                let mut connection = Connection::open(&self.target).await?;
+                vec![download(&mut connection, node, &from, &to, self.recursive, (&bars, &skipped)).await?]
             }
-            (Place::Here(_), Place::Here(_)) => {
+            (Location::Local(_), Location::Local(_)) => {
                 return Err(Failure::usage("both paths are local: write one of them as NODE:ROOT/PATH"));
             }
-            (Place::There(_), Place::There(_)) => {
+            (Location::Remote(_), Location::Remote(_)) => {
                 return Err(Failure::usage(
                     "cannot copy directly between workers: copy to this machine first, then to the \
                      other worker",
                 ));
             }
         };
-        left_out.lines().iter().for_each(|line| say!("phalanx: {}", visible::line(line)));
+        skipped.lines().iter().for_each(|line| errln!("phalanx: {}", escape::line(line)));
         report(&copied, self.format.output)
     }
 }
 
 /// Checks that the source exists, and that `-r` was given if it is a directory.
 fn check_source(from: &Path, recursive: bool) -> Result<(), Failure> {
-    let known =
+    let metadata =
         std::fs::metadata(from).map_err(|error| Failure::usage(format!("{}: {error}", from.display())))?;
-    if known.is_dir() && !recursive {
+    if metadata.is_dir() && !recursive {
         return Err(Failure::usage(format!("{} is a directory: use -r to copy it", from.display())));
     }
     Ok(())
 }
 
 /// Uploads to one or more workers concurrently, reading the source only once.
-async fn send(
-    way: &mut Way<'_>,
+async fn upload(
+    connection: &mut Connection<'_>,
     from: &Path,
-    to: &There,
-    (bars, left_out): (&Bars, &LeftOut),
-) -> Result<Vec<Copied>, Failure> {
+    to: &RemotePath,
+    (bars, skipped): (&Bars, &Skipped),
+) -> Result<Vec<CopyResult>, Failure> {
     let real = from.canonicalize()?;
     let name = real.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
     let path = to.path_for(&name);
-    let shown: BTreeMap<NodeId, Bar> =
+    let worker_bars: BTreeMap<NodeId, Bar> =
         to.nodes.iter().map(|node| (node.clone(), bars.bar(node.as_str()))).collect();
     let began = Instant::now();
-    let telling = shown.clone();
+    let progress_bars = worker_bars.clone();
     // A worker's last progress report marks the time at which its transfer finished.
-    let ends: Arc<Mutex<BTreeMap<NodeId, Duration>>> = Arc::default();
-    let ending = ends.clone();
+    let finish_times: Arc<Mutex<BTreeMap<NodeId, Duration>>> = Arc::default();
+    let shared_finish_times = finish_times.clone();
     let mut results = BTreeMap::new();
-    let mut left = to.nodes.clone();
+    let mut remaining = to.nodes.clone();
     loop {
-        let (telling, ending) = (telling.clone(), ending.clone());
-        let workers = left.iter().map(|node| way.calls().worker(node));
+        let (progress_bars, shared_finish_times) = (progress_bars.clone(), shared_finish_times.clone());
+        let workers = remaining.iter().map(|node| connection.calls().worker(node));
         let fan_out = FanOut::new(workers).progress(move |node, progress| {
-            if let Some(bar) = telling.get(node) {
-                bar.tell(progress.bytes, progress.bytes_total);
+            if let Some(bar) = progress_bars.get(node) {
+                bar.update(progress.bytes, progress.bytes_total);
             }
             let took = Instant::now() - began;
-            ending.lock().unwrap_or_else(PoisonError::into_inner).insert(node.clone(), took);
+            shared_finish_times.lock().unwrap_or_else(PoisonError::into_inner).insert(node.clone(), took);
         });
-        let noting = left_out.clone();
-        let fan_out = fan_out.leave_out(move |error| noting.note(error));
+        let recorder = skipped.clone();
+        let fan_out = fan_out.leave_out(move |error| recorder.record(error));
         results.extend(fan_out.put(from, &to.root, &path).await.map_err(Failure::usage)?.results);
         // Retry only the workers that failed. Each keeps the data that it has already received.
-        let may_pass = |outcome: &Result<_, _>| outcome.as_ref().is_err_and(may_pass);
-        left =
-            results.iter().filter(|(_, outcome)| may_pass(outcome)).map(|(node, _)| node.clone()).collect();
-        if left.is_empty() || !way.goes_on().await {
+        let should_retry = |outcome: &Result<_, _>| outcome.as_ref().is_err_and(is_retryable);
+        remaining = results
+            .iter()
+            .filter(|(_, outcome)| should_retry(outcome))
+            .map(|(node, _)| node.clone())
+            .collect();
+        if remaining.is_empty() || !connection.prepare_retry().await {
             break;
         }
     }
     let all = Instant::now() - began;
-    shown.values().for_each(Bar::finish);
-    let ends = ends.lock().unwrap_or_else(PoisonError::into_inner);
+    worker_bars.values().for_each(Bar::finish);
+    let finish_times = finish_times.lock().unwrap_or_else(PoisonError::into_inner);
     let copied = results.into_iter().map(|(node, outcome)| {
-        let took = ends.get(&node).copied().unwrap_or(all);
-        Copied { node, outcome, took }
+        let elapsed = finish_times.get(&node).copied().unwrap_or(all);
+        CopyResult { node, outcome, elapsed }
     });
     Ok(copied.collect())
 }
 
-async fn get(
-    way: &mut Way<'_>,
+async fn download(
+    connection: &mut Connection<'_>,
     node: &NodeId,
-    from: &There,
+    from: &RemotePath,
     to: &PathBuf,
     recursive: bool,
-    (bars, left_out): (&Bars, &LeftOut),
-) -> Result<Copied, Failure> {
+    (bars, skipped): (&Bars, &Skipped),
+) -> Result<CopyResult, Failure> {
     let bar = bars.bar(node.as_str());
     let began = Instant::now();
     let outcome = loop {
-        let telling = bar.clone();
-        let client = FilesClient::new(way.calls().worker(node))
-            .progress(move |progress| telling.tell(progress.bytes, progress.bytes_total));
-        let noting = left_out.clone();
-        let client = client.leave_out(move |error| noting.note(error));
+        let progress_bar = bar.clone();
+        let client = FilesClient::new(connection.calls().worker(node))
+            .progress(move |progress| progress_bar.update(progress.bytes, progress.bytes_total));
+        let recorder = skipped.clone();
+        let client = client.leave_out(move |error| recorder.record(error));
         let client = if recursive { client } else { client.files_only() };
         match client.get(&from.root, &from.path, to).await {
-            Err(error) if may_pass(&error) && way.goes_on().await => {}
+            Err(error) if is_retryable(&error) && connection.prepare_retry().await => {}
             outcome => break outcome,
         }
     };
@@ -175,21 +178,21 @@ async fn get(
             "{node}:{}/{} is a directory: use -r to copy it",
             from.root, from.path
         ))),
-        outcome => Ok(Copied { node: node.clone(), outcome, took: Instant::now() - began }),
+        outcome => Ok(CopyResult { node: node.clone(), outcome, elapsed: Instant::now() - began }),
     }
 }
 
 /// Prints the result for each worker, and returns an error if any copy failed.
-fn report(copied: &[Copied], format: Format) -> Result<(), Failure> {
+fn report(copied: &[CopyResult], format: Format) -> Result<(), Failure> {
     match format {
-        Format::Json => print_json(&copied.iter().map(form).collect())?,
-        Format::Table => copied.iter().filter_map(words).for_each(|words| say!("{words}")),
+        Format::Json => print_json(&copied.iter().map(view).collect())?,
+        Format::Table => copied.iter().filter_map(summary).for_each(|message| errln!("{message}")),
     }
     let failed: Vec<(String, Exit)> = copied
         .iter()
         .filter_map(|copied| {
             let error = copied.outcome.as_ref().err()?;
-            Some((format!("{}: {}", copied.node, told(error)), exit(error)))
+            Some((format!("{}: {}", copied.node, error_message(error)), exit(error)))
         })
         .collect();
     // Use the generic exit code if the workers failed for different reasons.
@@ -198,7 +201,7 @@ fn report(copied: &[Copied], format: Format) -> Result<(), Failure> {
         [(_, first), others @ ..] if others.iter().all(|(_, exit)| exit == first) => *first,
         _ => Exit::Failed,
     };
-    let lines: Vec<String> = failed.into_iter().map(|(words, _)| words).collect();
+    let lines: Vec<String> = failed.into_iter().map(|(message, _)| message).collect();
     Err(Failure::new(exit, lines.join("\n")))
 }
 
@@ -215,7 +218,7 @@ fn exit(error: &FilesClientError) -> Exit {
 }
 
 /// Formats a copy error for the user.
-fn told(error: &FilesClientError) -> String {
+fn error_message(error: &FilesClientError) -> String {
     match error {
         FilesClientError::Call(reason) => reason_told(reason),
         FilesClientError::Worker(FilesError::TooLarge { path, bytes, bytes_max }) => format!(
@@ -232,28 +235,28 @@ fn hash(receipt: &Receipt) -> String {
     receipt.blake3.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-fn words(copied: &Copied) -> Option<String> {
+fn summary(copied: &CopyResult) -> Option<String> {
     let receipt = copied.outcome.as_ref().ok()?;
     let resumed = match receipt.resumed_bytes {
         0 => String::new(),
         bytes => format!(", resumed after {}", Size(bytes)),
     };
-    let pace = Size(
-        (receipt.bytes.saturating_sub(receipt.resumed_bytes) as f64 / copied.took.as_secs_f64().max(0.001))
+    let rate = Size(
+        (receipt.bytes.saturating_sub(receipt.resumed_bytes) as f64 / copied.elapsed.as_secs_f64().max(0.001))
             as u64,
     );
     Some(format!(
-        "{}: {}, {}{resumed}, verified, {pace}/s",
+        "{}: {}, {}{resumed}, verified, {rate}/s",
         copied.node,
         crate::output::plural(receipt.files, "file"),
         Size(receipt.bytes)
     ))
 }
 
-fn form(copied: &Copied) -> Value {
-    let mut form = json!({
+fn view(copied: &CopyResult) -> Value {
+    let mut view = json!({
         "node": copied.node.as_str(),
-        "seconds": copied.took.as_secs_f64(),
+        "seconds": copied.elapsed.as_secs_f64(),
         "error": copied.outcome.as_ref().err().map(ToString::to_string),
     });
     if let Ok(receipt) = &copied.outcome {
@@ -263,7 +266,7 @@ fn form(copied: &Copied) -> Value {
             "resumed_bytes": receipt.resumed_bytes,
             "blake3": hash(receipt),
         });
-        forms::add(&mut form, more);
+        forms::add(&mut view, more);
     }
-    form
+    view
 }

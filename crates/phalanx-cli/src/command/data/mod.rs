@@ -1,12 +1,12 @@
 //! `phalanx data`: the commands for replicated object storage.
 
-mod copying;
-mod fetching;
+mod download;
+mod location;
 mod objects;
-mod place;
 mod recovery;
 mod scrub;
 mod sets;
+mod upload;
 
 use clap::{Args, Subcommand};
 use phalanx_data::{DataError, DataSet};
@@ -15,7 +15,7 @@ use phalanx_operator::forms::Trouble;
 
 use crate::exit::Failure;
 use crate::target::Target;
-use place::Place;
+use location::Location;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -37,9 +37,9 @@ enum Command {
     /// Show the health of a set and of its replicas on each worker
     Show(sets::Show),
     /// Upload files as objects; interrupted uploads can be resumed
-    Put(copying::Put),
+    Put(upload::Put),
     /// Download objects to files or to standard output
-    Get(fetching::Get),
+    Get(download::Get),
     /// List the versions of an object, including those replaced in the last day
     History(objects::History),
     /// Remove objects or an entire set
@@ -72,9 +72,9 @@ impl Arguments {
     }
 }
 
-async fn connect(target: &Target, place: &Place) -> Result<(Calls, DataSet), Failure> {
+async fn connect(target: &Target, location: &Location) -> Result<(Calls, DataSet), Failure> {
     let calls = target.calls().await?;
-    let set = calls.data(place.set.clone());
+    let set = calls.data(location.set.clone());
     Ok((calls, set))
 }
 

@@ -6,7 +6,7 @@ use phalanx_data::{Entry, ObjectInfo, What};
 use serde_json::json;
 
 use super::connect;
-use super::place::Place;
+use super::location::Location;
 use crate::exit::Failure;
 use crate::output::{
     Format, FormatArguments, Table, json as forms, print, print_json, print_json_lines_while_read,
@@ -20,7 +20,7 @@ use phalanx_operator::forms::data as form;
 const OUTPUT_BATCH_BYTES: usize = 64 << 10;
 
 /// Maximum number of concurrent object removals.
-const REMOVED_AT_ONCE: usize = 32;
+const REMOVE_CONCURRENCY: usize = 32;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Without SET, lists all sets. With -o json, prints one object per line.
@@ -28,7 +28,7 @@ Example: phalanx data ls photos/2026")]
 pub(super) struct List {
     /// Set to list, or a directory in it
     #[arg(value_name = "SET[/PATH]")]
-    place: Option<Place>,
+    place: Option<Location>,
     #[command(flatten)]
     target: Target,
     #[command(flatten)]
@@ -37,10 +37,10 @@ pub(super) struct List {
 
 impl List {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let Some(place) = &self.place else { return self.sets().await };
-        let (_, set) = connect(&self.target, place).await?;
-        let mut listing = set.list(&place.path).await?;
-        let mut table = Table::new(&["NAME", "SIZE", "MODIFIED"]).keeps(&["NAME"]);
+        let Some(location) = &self.place else { return self.sets().await };
+        let (_, set) = connect(&self.target, location).await?;
+        let mut listing = set.list(&location.path).await?;
+        let mut table = Table::new(&["NAME", "SIZE", "MODIFIED"]).key_columns(&["NAME"]);
         let mut lines = String::new();
         while let Some(object) = listing.next().await {
             match self.format.output {
@@ -69,7 +69,7 @@ impl List {
             Format::Json => print_json(&sets.iter().map(|(name, policy)| form::set(name, policy)).collect()),
             Format::Table => {
                 let mut table =
-                    Table::new(&["SET", "REPLICAS", "SPREAD", "RETENTION", "SELECTOR"]).keeps(&["SET"]);
+                    Table::new(&["SET", "REPLICAS", "SPREAD", "RETENTION", "SELECTOR"]).key_columns(&["SET"]);
                 for (name, policy) in &sets {
                     let keep = policy.keep_ms.map(std::time::Duration::from_millis);
                     table.row([
@@ -114,7 +114,7 @@ fn columns(entry: &Entry) -> (String, String) {
 pub(super) struct History {
     /// Object whose versions to list
     #[arg(value_name = "SET/NAME")]
-    place: Place,
+    place: Location,
     #[command(flatten)]
     target: Target,
     #[command(flatten)]
@@ -128,7 +128,7 @@ impl History {
         match self.format.output {
             Format::Json => print_json(&versions.iter().map(|version| form::entry(&version.entry)).collect()),
             Format::Table => {
-                let mut table = Table::new(&["MODIFIED", "SIZE", "VERSION"]).stays_whole();
+                let mut table = Table::new(&["MODIFIED", "SIZE", "VERSION"]).untruncated();
                 for version in &versions {
                     let (size, written) = columns(&version.entry);
                     let digest = version.entry.digest().map(|digest| digest.to_string());
@@ -147,7 +147,7 @@ impl History {
 pub(super) struct Remove {
     /// Object to remove; with -r a directory, with --set a set
     #[arg(value_name = "SET/NAME")]
-    place: Place,
+    place: Location,
     /// Remove every object under a directory
     #[arg(short, long)]
     recursive: bool,
@@ -162,35 +162,38 @@ pub(super) struct Remove {
 
 impl Remove {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let place = &self.place;
-        let (calls, set) = connect(&self.target, place).await?;
-        let removed = match (self.set, self.recursive, place.path.is_empty()) {
+        let location = &self.place;
+        let (calls, set) = connect(&self.target, location).await?;
+        let removed = match (self.set, self.recursive, location.path.is_empty()) {
             (true, _, true) => {
-                calls.remove_data_set(&place.set).await?;
-                return forms::done(self.format.output, &json!({"set": place.set.as_str(), "removed": true}));
+                calls.remove_data_set(&location.set).await?;
+                return forms::done(
+                    self.format.output,
+                    &json!({"set": location.set.as_str(), "removed": true}),
+                );
             }
             (true, _, false) => {
                 return Err(Failure::usage("--set removes an entire set: specify only the set's name"));
             }
             (false, true, _) => {
                 let mut names = Vec::new();
-                let mut listing = set.list(&place.prefix()).await?;
+                let mut listing = set.list(&location.prefix()).await?;
                 while let Some(object) = listing.next().await {
                     names.push(object.name);
                 }
-                let removals = stream::iter(&names).map(|name| set.remove(name.as_str()));
-                let removed: Vec<_> = removals.buffer_unordered(REMOVED_AT_ONCE).collect().await;
+                let requests = stream::iter(&names).map(|name| set.remove(name.as_str()));
+                let removed: Vec<_> = requests.buffer_unordered(REMOVE_CONCURRENCY).collect().await;
                 let removed = removed.into_iter().collect::<Result<Vec<_>, _>>()?.len();
                 listing.check_complete()?;
                 removed
             }
             (false, false, true) => {
                 return Err(Failure::usage(format!(
-                    "{place} is a set: use --set to remove it, or -r to remove its objects"
+                    "{location} is a set: use --set to remove it, or -r to remove its objects"
                 )));
             }
             (false, false, false) => {
-                set.remove(&place.path).await?;
+                set.remove(&location.path).await?;
                 1
             }
         };

@@ -55,7 +55,7 @@ impl Adopt {
             "MISSING SHARDS",
             "UNREACHABLE",
         ])
-        .keeps(&["SET"]);
+        .key_columns(&["SET"]);
         for orphan in &orphans {
             table.row([
                 orphan.set.to_string(),
@@ -79,26 +79,26 @@ fn remembered_keep(orphan: &OrphanedSet) -> Option<String> {
 
 /// Warns about the settings and data that an adoption could not restore.
 fn warn_about(orphan: &OrphanedSet) {
-    let (set, copies) = (&orphan.set, orphan.policy.copies);
-    say!(
-        "warning: {set} now has --replicas {copies}, the most that its workers held. If it was \
+    let (set, replicas) = (&orphan.set, orphan.policy.copies);
+    errln!(
+        "warning: {set} now has --replicas {replicas}, the most that its workers held. If it was \
          configured with more, run `phalanx data create {set} --change --replicas NUMBER`"
     );
     if let Some(keep) = remembered_keep(orphan) {
-        say!(
+        errln!(
             "warning: {set} now keeps objects forever. Its workers have --keep {keep} on record; if \
              that is still right, run `phalanx data create {set} --change --keep {keep}`"
         );
     }
     if !orphan.missing_shards.is_empty() {
-        say!(
+        errln!(
             "warning: missing shards of {set} ({}) are treated as empty: listings omit their objects \
              until their workers return",
             orphan.missing_shards.len()
         );
     }
     if !orphan.outdated.is_empty() {
-        say!("warning: the objects of the removed set that was also named {set} are being deleted");
+        errln!("warning: the objects of the removed set that was also named {set} are being deleted");
     }
 }
 

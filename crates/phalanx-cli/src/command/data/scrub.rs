@@ -57,7 +57,7 @@ impl Scrub {
             );
         }
         match self.format.output {
-            Format::Json => print_json(&rows.iter().map(form).collect())?,
+            Format::Json => print_json(&rows.iter().map(to_json).collect())?,
             Format::Table => print_table(&table(&rows))?,
         }
         let damaged = rows.iter().fold(0_u64, |sum, (.., scrubbed)| sum.saturating_add(scrubbed.damaged));
@@ -84,7 +84,7 @@ fn names(scrubbed: &Scrubbed) -> Vec<&str> {
     scrubbed.names.iter().map(ObjectName::as_str).collect()
 }
 
-fn form((set, worker, scrubbed): &Row) -> Value {
+fn to_json((set, worker, scrubbed): &Row) -> Value {
     json!({
         "set": set.as_str(),
         "node": worker.as_str(),
@@ -98,7 +98,7 @@ fn form((set, worker, scrubbed): &Row) -> Value {
 
 fn table(rows: &[Row]) -> Table {
     let mut table = Table::new(&["SET", "WORKER", "OBJECTS", "SIZE", "DAMAGED", "DETAILS"])
-        .keeps(&["SET", "WORKER", "DAMAGED"]);
+        .key_columns(&["SET", "WORKER", "DAMAGED"]);
     for (set, worker, scrubbed) in rows {
         table.row([
             set.to_string(),

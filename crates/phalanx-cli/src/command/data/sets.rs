@@ -12,13 +12,13 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use crate::exit::Failure;
-use crate::output::{Format, FormatArguments, Table, json as forms, print, print_json, room};
+use crate::output::{Format, FormatArguments, Table, json as forms, print, print_json, terminal_width};
 use crate::size::Size;
 use crate::target::Target;
 use phalanx_operator::forms::data as form;
 
 /// Interval between checks of a move's progress.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 #[command(after_help = "A write is acknowledged once two workers have it on disk.
@@ -90,9 +90,9 @@ impl Create {
         {
             policy = self.applied_to(current)?;
         }
-        let shown = form::set(&self.set, &policy);
+        let view = form::set(&self.set, &policy);
         calls.create_data_set(self.set, policy, self.change).await?;
-        forms::done(self.format.output, &shown)
+        forms::done(self.format.output, &view)
     }
 
     /// Returns `policy` updated with the settings from the command line.
@@ -128,19 +128,19 @@ pub(super) struct Show {
 impl Show {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let health = self.target.calls().await?.data_set_health(&self.set).await?;
-        let shown = form::health(&self.set, &health);
+        let view = form::health(&self.set, &health);
         if matches!(self.format.output, Format::Json) {
-            return print_json(&shown);
+            return print_json(&view);
         }
         let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-        let size = |of: &Value| Size(of["bytes"].as_u64().unwrap_or_default()).to_string();
-        let [state, objects, complete, shards, copies] =
-            ["state", "objects", "parts_whole", "parts", "copies"].map(|key| text(&shown[key]));
+        let size = |entry: &Value| Size(entry["bytes"].as_u64().unwrap_or_default()).to_string();
+        let [state, objects, complete, shards, replicas] =
+            ["state", "objects", "parts_whole", "parts", "copies"].map(|key| text(&view[key]));
         let mut lines = vec![format!(
-            "{}: {state}; {}, {}; {complete} of {shards} shards fully replicated (replicas: {copies})",
+            "{}: {state}; {}, {}; {complete} of {shards} shards fully replicated (replicas: {replicas})",
             self.set,
             crate::output::plural(objects, "object"),
-            size(&shown)
+            size(&view)
         )];
         let unavailable: Vec<String> = health.unavailable().map(|shard| shard.part.to_string()).collect();
         if !unavailable.is_empty() {
@@ -151,15 +151,26 @@ impl Show {
         }
         let columns =
             ["WORKER", "SHARDS", "SYNCING", "BEHIND", "LEAVING", "DAMAGED", "OBJECTS", "SIZE", "REACHABLE"];
-        let mut table = Table::new(&columns).keeps(&["WORKER", "REACHABLE", "SYNCING", "DAMAGED", "BEHIND"]);
-        for worker in shown["workers"].as_array().into_iter().flatten() {
-            let [node, parts, filling, behind, leaving, damaged, objects] =
+        let mut table =
+            Table::new(&columns).key_columns(&["WORKER", "REACHABLE", "SYNCING", "DAMAGED", "BEHIND"]);
+        for worker in view["workers"].as_array().into_iter().flatten() {
+            let [node, shard_count, syncing, behind, leaving, damaged, objects] =
                 ["node", "parts", "filling", "behind", "leaving", "damaged", "objects"]
                     .map(|key| text(&worker[key]));
-            let answers = if worker["answers"] == true { "yes" } else { "no" }.to_owned();
-            table.row([node, parts, filling, behind, leaving, damaged, objects, size(worker), answers]);
+            let reachable = if worker["answers"] == true { "yes" } else { "no" }.to_owned();
+            table.row([
+                node,
+                shard_count,
+                syncing,
+                behind,
+                leaving,
+                damaged,
+                objects,
+                size(worker),
+                reachable,
+            ]);
         }
-        print(&format!("{}\n\n{}", lines.join("\n"), table.render_in(room(), false)))
+        print(&format!("{}\n\n{}", lines.join("\n"), table.render_in(terminal_width(), false)))
     }
 }
 
@@ -198,22 +209,23 @@ impl Move {
         calls.avoid_data_worker(&self.set, worker.clone(), true).await?;
         let deadline = Instant::now() + *self.deadline;
         loop {
-            let parts = calls.data_set_status(&self.set).await?;
-            let left = parts.iter().filter(|part| part.copies.iter().any(|copy| copy.worker == worker));
-            let left: BTreeSet<u8> = left.map(|part| part.part.number()).collect();
-            if left.is_empty() {
+            let shards = calls.data_set_status(&self.set).await?;
+            let remaining =
+                shards.iter().filter(|shard| shard.copies.iter().any(|replica| replica.worker == worker));
+            let remaining: BTreeSet<u8> = remaining.map(|shard| shard.part.number()).collect();
+            if remaining.is_empty() {
                 let done = json!({"set": self.set.as_str(), "node": worker.as_str(), "avoided": true});
                 return forms::done(self.format.output, &done);
             }
             if Instant::now() >= deadline {
                 return Err(Failure::failed(format!(
-                    "{worker} still holds {} of {} after {} ({left:?}): check that another worker has free capacity",
-                    crate::output::plural(left.len(), "shard"),
+                    "{worker} still holds {} of {} after {} ({remaining:?}): check that another worker has free capacity",
+                    crate::output::plural(remaining.len(), "shard"),
                     self.set,
                     self.deadline
                 )));
             }
-            sleep(LOOK_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -99,24 +99,24 @@ async fn bundle(client: &mut Client, facts: &Facts) -> Result<Vec<u8>, Failure> 
     }
     add("jobs.json", &facts.jobs.iter().map(|facts| job_row(&facts.job, facts.waits.as_deref())).collect());
     let events = newest(client, EVENTS_MAX).await?;
-    let events: Vec<String> = events.into_iter().map(|event| harmless(event).to_string() + "\n").collect();
+    let events: Vec<String> = events.into_iter().map(|event| redact(event).to_string() + "\n").collect();
     archive.add("events.jsonl", &events.concat());
-    let mut left_out = 0;
+    let mut omitted = 0;
     for (node, families) in &facts.metrics {
         let text = MetricsFormat::Prometheus.write(families);
         if archive.len() + text.len() < BYTES_MAX {
             archive.add(&format!("metrics/{}.txt", &node.as_str()[..node.as_str().len().min(80)]), &text);
         } else {
-            left_out += 1;
+            omitted += 1;
         }
     }
-    if left_out > 0 {
-        say!(
+    if omitted > 0 {
+        errln!(
             "phalanx: omitted the metrics of {} to stay within the archive's size limit",
-            crate::output::plural(left_out, "node")
+            crate::output::plural(omitted, "node")
         );
     }
-    Ok(archive.end())
+    Ok(archive.finish())
 }
 
 fn node(node: &Node) -> Value {
@@ -128,7 +128,7 @@ fn missing(missing: &MissingNode) -> Value {
 }
 
 /// Removes the fields of an event that may contain text from programs or users.
-fn harmless(event: Value) -> Value {
+fn redact(event: Value) -> Value {
     let Value::Object(event) = event else { return json!({}) };
     event.into_iter().filter(|(key, _)| EVENT_KEYS.contains(&key.as_str())).collect()
 }
@@ -139,11 +139,13 @@ mod tests {
     use crate::output::samples;
 
     #[test]
-    fn events_tell_no_words_of_others() {
+    fn events_are_redacted() {
         for event in samples::events() {
-            let told = harmless(phalanx_operator::forms::event(&event));
-            assert!(told["time"].is_string() && told["event"].is_string());
-            assert!(["payload", "payload_hex", "reason", "name"].iter().all(|key| told.get(key).is_none()));
+            let redacted = redact(phalanx_operator::forms::event(&event));
+            assert!(redacted["time"].is_string() && redacted["event"].is_string());
+            assert!(
+                ["payload", "payload_hex", "reason", "name"].iter().all(|key| redacted.get(key).is_none())
+            );
         }
     }
 }

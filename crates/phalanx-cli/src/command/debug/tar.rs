@@ -21,8 +21,8 @@ impl Archive {
 
     /// Appends a file to the archive. `name` must be at most 100 bytes long.
     pub(super) fn add(&mut self, name: &str, text: &str) {
-        let mut head = [0; BLOCK];
-        let mut put = |at: usize, field: &str| head[at..at + field.len()].copy_from_slice(field.as_bytes());
+        let mut header = [0; BLOCK];
+        let mut put = |at: usize, field: &str| header[at..at + field.len()].copy_from_slice(field.as_bytes());
         put(0, name);
         // Mode, UID and GID, then size and modification time, all in octal.
         put(100, "0000600\0");
@@ -35,15 +35,15 @@ impl Archive {
         put(156, "0");
         put(257, "ustar\0");
         put(263, "00");
-        let sum: u32 = head.iter().copied().map(u32::from).sum();
-        head[148..156].copy_from_slice(format!("{sum:06o}\0 ").as_bytes());
-        self.bytes.extend(head);
+        let sum: u32 = header.iter().copied().map(u32::from).sum();
+        header[148..156].copy_from_slice(format!("{sum:06o}\0 ").as_bytes());
+        self.bytes.extend(header);
         self.bytes.extend(text.as_bytes());
         self.bytes.resize(self.bytes.len().next_multiple_of(BLOCK), 0);
     }
 
     /// Appends the two empty blocks that terminate an archive, and returns its bytes.
-    pub(super) fn end(mut self) -> Vec<u8> {
+    pub(super) fn finish(mut self) -> Vec<u8> {
         self.bytes.resize(self.bytes.len() + 2 * BLOCK, 0);
         self.bytes
     }
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tar_reads_it() {
+    fn system_tar_extracts_the_archive() {
         let mut archive = Archive::new(1_700_000_000);
         archive.add("a.txt", "one");
         archive.add("metrics/b.txt", &"x".repeat(BLOCK));
@@ -67,9 +67,9 @@ mod tests {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        tar.stdin.take().unwrap().write_all(&archive.end()).unwrap();
-        let said = tar.wait_with_output().unwrap();
-        assert!(said.status.success());
-        assert_eq!(String::from_utf8(said.stdout).unwrap(), format!("one{}", "x".repeat(BLOCK)));
+        tar.stdin.take().unwrap().write_all(&archive.finish()).unwrap();
+        let output = tar.wait_with_output().unwrap();
+        assert!(output.status.success());
+        assert_eq!(String::from_utf8(output.stdout).unwrap(), format!("one{}", "x".repeat(BLOCK)));
     }
 }

@@ -10,7 +10,7 @@ use phalanx_drivers::docker::{ImageInfo, images, load, pull};
 use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncReadExt, stdin};
 
-use super::list::{asked, created, short};
+use super::list::{created, short, with_query_timeout};
 use crate::exit::Failure;
 use crate::output::{Format, FormatArguments, Table, print, print_json, print_table};
 use crate::size::Size;
@@ -63,15 +63,15 @@ pub(super) struct Load {
 
 impl Images {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let known = images(&asked(self.target.calls().await?.worker(&self.node))).await?;
+        let known = images(&with_query_timeout(self.target.calls().await?.worker(&self.node))).await?;
         match self.format.output {
-            Format::Json => print_json(&known.iter().map(form).collect()),
+            Format::Json => print_json(&known.iter().map(to_json).collect()),
             Format::Table => print_table(&table(&known)),
         }
     }
 }
 
-fn form(image: &ImageInfo) -> Value {
+fn to_json(image: &ImageInfo) -> Value {
     json!({
         "image": image.reference,
         "id": image.id,
@@ -81,7 +81,7 @@ fn form(image: &ImageInfo) -> Value {
 }
 
 fn table(images: &[ImageInfo]) -> Table {
-    let mut table = Table::new(&["IMAGE", "ID", "SIZE", "CREATED"]).keeps(&["IMAGE"]);
+    let mut table = Table::new(&["IMAGE", "ID", "SIZE", "CREATED"]).key_columns(&["IMAGE"]);
     for image in images {
         let size = Size(image.bytes).to_string();
         table.row([image.reference.clone(), short(&image.id), size, created(image.created_s)]);
@@ -139,7 +139,7 @@ mod tests {
             created_s: 1_700_000_000,
         };
         let images = [image];
-        insta::assert_snapshot!(format!("{}\n{:#}", table(&images).render(false), form(&images[0])));
+        insta::assert_snapshot!(format!("{}\n{:#}", table(&images).render(false), to_json(&images[0])));
         insta::assert_snapshot!(table(&images).at_widths());
     }
 }

@@ -14,7 +14,7 @@ use crate::output::{Format, FormatArguments, Table, json as forms, print_json, p
 use crate::target::Target;
 
 /// Maximum number of workers that are queried concurrently. Each of them queries its Docker daemon.
-const ASKED_AT_ONCE_MAX: usize = 32;
+const QUERY_CONCURRENCY: usize = 32;
 
 /// Timeout for each worker's response. An unreachable worker is reported instead of waited for.
 const WORKER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -34,11 +34,11 @@ pub(super) struct List {
 }
 
 /// The result of listing the containers on several workers.
-pub(super) struct Found {
+pub(super) struct ContainerList {
     /// The containers, grouped by worker, oldest first.
     pub(super) containers: Vec<(NodeId, Listed)>,
     /// The nodes that did not respond, each with its error.
-    pub(super) silent: Vec<(NodeId, String)>,
+    pub(super) unreachable: Vec<(NodeId, String)>,
     /// The exit code to use if any node did not respond.
     exit: Exit,
 }
@@ -49,31 +49,35 @@ fn has_class(classes: &[String]) -> bool {
 }
 
 /// Returns a handle to the same worker for idempotent queries with a short timeout.
-pub(super) fn asked(worker: WorkerHandle) -> WorkerHandle {
+pub(super) fn with_query_timeout(worker: WorkerHandle) -> WorkerHandle {
     worker.with(CallOptions { deadline: WORKER_TIMEOUT, idempotent: true, ..CallOptions::default() })
 }
 
-impl Found {
+impl ContainerList {
     /// Lists the containers on the workers in `only`, or on all workers with the Docker driver if `only` is
     /// empty.
-    pub(super) async fn ask(client: &mut Client, calls: &Calls, only: Vec<NodeId>) -> Result<Self, Failure> {
-        let mut found = Self { containers: Vec::new(), silent: Vec::new(), exit: Exit::NotFound };
+    pub(super) async fn query(
+        client: &mut Client,
+        calls: &Calls,
+        only: Vec<NodeId>,
+    ) -> Result<Self, Failure> {
+        let mut found = Self { containers: Vec::new(), unreachable: Vec::new(), exit: Exit::NotFound };
         let workers = if only.is_empty() {
             let nodes = client.nodes().await?;
-            let words = "cannot list its workers";
+            let message = "cannot list its workers";
             found.exit = Exit::Failed;
-            found.silent.extend(nodes.silent.into_iter().map(|node| (node, words.to_owned())));
+            found.unreachable.extend(nodes.silent.into_iter().map(|node| (node, message.to_owned())));
             nodes.nodes.into_iter().filter(|node| has_class(&node.classes)).map(|node| node.node).collect()
         } else {
             only
         };
-        let asking = workers.into_iter().map(|node| {
-            let worker = asked(calls.worker(&node));
+        let queries = workers.into_iter().map(|node| {
+            let worker = with_query_timeout(calls.worker(&node));
             async move { (node, containers(&worker).await) }
         });
-        let mut answers = stream::iter(asking).buffered(ASKED_AT_ONCE_MAX);
-        while let Some((node, answer)) = answers.next().await {
-            match answer {
+        let mut responses = stream::iter(queries).buffered(QUERY_CONCURRENCY);
+        while let Some((node, response)) = responses.next().await {
+            match response {
                 Ok(listed) => {
                     found.containers.extend(listed.into_iter().map(|listed| (node.clone(), listed)))
                 }
@@ -82,7 +86,7 @@ impl Found {
                     if failure.exit() != Exit::NotFound {
                         found.exit = Exit::Failed;
                     }
-                    found.silent.push((node, failure.to_string()));
+                    found.unreachable.push((node, failure.to_string()));
                 }
             }
         }
@@ -90,25 +94,27 @@ impl Found {
     }
 
     /// Returns an error if any node did not respond, because the list is then incomplete.
-    pub(super) fn complete(&self) -> Result<(), Failure> {
-        let silent: Vec<String> = self
-            .silent
+    pub(super) fn check_complete(&self) -> Result<(), Failure> {
+        let messages: Vec<String> = self
+            .unreachable
             .iter()
-            .map(|(node, why)| format!("{node} did not respond, so its containers are not listed: {why}"))
+            .map(|(node, reason)| {
+                format!("{node} did not respond, so its containers are not listed: {reason}")
+            })
             .collect();
-        if silent.is_empty() { Ok(()) } else { Err(Failure::new(self.exit, silent.join("\n"))) }
+        if messages.is_empty() { Ok(()) } else { Err(Failure::new(self.exit, messages.join("\n"))) }
     }
 }
 
 impl List {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let (mut client, calls) = self.target.both().await?;
-        let found = Found::ask(&mut client, &calls, self.node).await?;
+        let (mut client, calls) = self.target.client_and_calls().await?;
+        let found = ContainerList::query(&mut client, &calls, self.node).await?;
         match self.format.output {
-            Format::Json => print_json(&form(&found))?,
+            Format::Json => print_json(&to_json(&found))?,
             Format::Table => print_table(&table(&found))?,
         }
-        found.complete()
+        found.check_complete()
     }
 }
 
@@ -133,8 +139,8 @@ pub(super) fn short(id: &str) -> String {
     id.trim_start_matches("sha256:").chars().take(ID_DIGITS).collect()
 }
 
-fn form(found: &Found) -> Value {
-    let silent: Vec<&str> = found.silent.iter().map(|(node, _)| node.as_str()).collect();
+fn to_json(found: &ContainerList) -> Value {
+    let unreachable: Vec<&str> = found.unreachable.iter().map(|(node, _)| node.as_str()).collect();
     let containers = found.containers.iter().map(|(node, listed)| {
         json!({
             "task": task(node, listed),
@@ -147,7 +153,7 @@ fn form(found: &Found) -> Value {
             "container": listed.container.container,
         })
     });
-    json!({"containers": containers.collect::<Vec<_>>(), "silent": silent})
+    json!({"containers": containers.collect::<Vec<_>>(), "silent": unreachable})
 }
 
 /// Formats a creation time that the Docker daemon reports in Unix seconds.
@@ -155,8 +161,8 @@ pub(super) fn created(created_s: u64) -> String {
     forms::time(created_s.saturating_mul(1_000))
 }
 
-fn table(found: &Found) -> Table {
-    let mut table = Table::new(&["TASK", "IMAGE", "STATE", "CREATED", "CONTAINER"]).keeps(&[
+fn table(found: &ContainerList) -> Table {
+    let mut table = Table::new(&["TASK", "IMAGE", "STATE", "CREATED", "CONTAINER"]).key_columns(&[
         "TASK",
         "STATE",
         "CONTAINER",
@@ -201,15 +207,15 @@ mod tests {
             listed(false, false, false),
         ];
         let containers = containers.into_iter().map(|listed| (id("worker-1"), listed)).collect();
-        let silent = vec![(id("worker-2"), "the deadline passed".to_owned())];
-        let found = Found { containers, silent, exit: Exit::Failed };
-        insta::assert_snapshot!(format!("{}\n{:#}", table(&found).render(false), form(&found)));
-        assert!(found.complete().unwrap_err().to_string().contains("worker-2 did not respond"));
+        let unreachable = vec![(id("worker-2"), "the deadline passed".to_owned())];
+        let found = ContainerList { containers, unreachable, exit: Exit::Failed };
+        insta::assert_snapshot!(format!("{}\n{:#}", table(&found).render(false), to_json(&found)));
+        assert!(found.check_complete().unwrap_err().to_string().contains("worker-2 did not respond"));
         insta::assert_snapshot!(table(&found).at_widths());
     }
 
     #[test]
-    fn workers_with_the_class_are_asked() {
+    fn docker_class_must_match_name_and_version() {
         assert!(has_class(&["kv/1".to_owned(), "docker/1".to_owned()]));
         assert!(!has_class(&["docker/2".to_owned(), "docker".to_owned()]));
     }

@@ -4,7 +4,7 @@ use clap::Args;
 use phalanx_drivers::docker::OutputState;
 
 use super::super::remote::Writer;
-use super::attend::pump;
+use super::attach::pump;
 use crate::exit::Failure;
 use crate::output::{FormatArguments, RawArguments};
 use crate::target::Target;
@@ -34,7 +34,7 @@ pub(super) struct Logs {
 
 impl Logs {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let (mut client, calls) = self.target.both().await?;
+        let (mut client, calls) = self.target.client_and_calls().await?;
         let (node, task) = find(&mut client, &calls, &self.task).await?;
         let mut writer = Writer::new(self.format.output, self.raw.raw);
         let state = pump(&calls.worker(&node), &task, self.since, self.follow, &mut writer).await?;
@@ -42,10 +42,10 @@ impl Logs {
         match state {
             OutputState::Ended(exit_code) => {
                 writer.end(Some(exit_code), None)?;
-                say!("phalanx: the container exited with code {exit_code}");
+                errln!("phalanx: the container exited with code {exit_code}");
             }
             OutputState::Over => {
-                say!(
+                errln!(
                     "phalanx: the container's task has ended: see `phalanx task describe` for its exit \
                      status"
                 );

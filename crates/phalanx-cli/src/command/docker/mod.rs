@@ -1,16 +1,16 @@
 //! `phalanx docker`: runs containers on workers, shows their logs and resource usage, and manages images.
 
-mod attend;
+mod attach;
+mod container;
 mod image;
 mod list;
 mod logs;
 mod run;
 mod stats;
-mod tell;
 
 use clap::{Args, Subcommand};
 
-use super::task::tell::Stop;
+use super::task::stop::Stop;
 use crate::exit::Failure;
 
 #[derive(Debug, Args)]
@@ -33,11 +33,11 @@ enum Command {
     /// Stop a container, and kill it after a grace period
     Stop(Stop),
     /// Run a command in a running container
-    Exec(tell::Exec),
+    Exec(container::Exec),
     /// Show the resource usage of containers
     Stats(stats::Stats),
     /// Remove a container that does not belong to a task
-    Rm(tell::Remove),
+    Rm(container::Remove),
     /// List the images on a worker that its configuration allows
     Images(image::Images),
     /// Pull an image from its registry onto a worker

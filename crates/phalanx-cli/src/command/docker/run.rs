@@ -2,13 +2,13 @@
 
 use clap::Args;
 use phalanx::{NodeId, WorkerHandle};
-use phalanx_drivers::docker::{Container, Finished, Limits, Run as What};
+use phalanx_drivers::docker::{Container, Finished, Limits, Run as RunSpec};
 use serde_json::json;
 
 use super::super::remote::{
-    Interrupts, Writer, end_with, ended_by_user, given_up, of_this_program, pass_on, variable,
+    Interrupts, Writer, abandon, exit_with, forward_signals, interrupted, into_cli_failure, variable,
 };
-use super::attend::{attend, begin, code};
+use super::attach::{code, start, stream_until_exit};
 use crate::exit::Failure;
 use crate::output::{Format, FormatArguments, print, print_json_line};
 use crate::size::Size;
@@ -36,7 +36,7 @@ pub(super) struct Run {
     #[arg(short, long)]
     detach: bool,
     #[command(flatten)]
-    surroundings: Surroundings,
+    options: ContainerOptions,
     #[command(flatten)]
     target: Target,
     #[command(flatten)]
@@ -45,7 +45,7 @@ pub(super) struct Run {
 
 /// Options of a container, which the worker's configuration may restrict
 #[derive(Debug, Args)]
-struct Surroundings {
+struct ContainerOptions {
     /// When to pull the image: never, missing or always
     #[arg(long, value_name = "WHEN", default_value = "missing")]
     pull: PullWord,
@@ -94,11 +94,11 @@ struct Surroundings {
     cpu_percent: Option<u32>,
 }
 
-impl Surroundings {
+impl ContainerOptions {
     /// Builds the request to run `image` with these options. The container's output is not emitted as task
     /// events.
-    fn run(self, image: String, command: Vec<String>) -> What {
-        What {
+    fn into_request(self, image: String, command: Vec<String>) -> RunSpec {
+        RunSpec {
             pull: self.pull.0,
             entrypoint: (!self.entrypoint.is_empty()).then_some(self.entrypoint),
             command: (!command.is_empty()).then_some(command),
@@ -111,14 +111,14 @@ impl Surroundings {
                 processes: self.processes,
             },
             network: self.network,
-            ports: self.port.into_iter().map(|word| word.0).collect(),
-            mounts: self.mount.into_iter().map(|word| word.0).collect(),
+            ports: self.port.into_iter().map(|argument| argument.0).collect(),
+            mounts: self.mount.into_iter().map(|argument| argument.0).collect(),
             read_only: self.read_only,
             init: self.init,
             privileged: self.privileged,
             keep: self.keep,
             output_events: false,
-            ..What::new(image)
+            ..RunSpec::new(image)
         }
     }
 }
@@ -126,22 +126,22 @@ impl Surroundings {
 impl Run {
     pub(super) async fn run(self) -> Result<(), Failure> {
         if self.detach {
-            return self.leave().await;
+            return self.run_detached().await;
         }
-        let finished = self.execute().await.map_err(of_this_program)?;
+        let finished = self.execute().await.map_err(into_cli_failure)?;
         if let Some(container) = &finished.kept {
-            say!("phalanx: kept container {container}");
+            errln!("phalanx: kept container {container}");
         }
         if finished.oom_killed {
-            say!("phalanx: a process in the container was killed because it ran out of memory");
+            errln!("phalanx: a process in the container was killed because it ran out of memory");
         }
-        end_with(code(finished.exit_code))
+        exit_with(code(finished.exit_code))
     }
 
     /// Starts the container detached, and prints the name of its task.
-    async fn leave(self) -> Result<(), Failure> {
+    async fn run_detached(self) -> Result<(), Failure> {
         let worker = self.target.calls().await?.worker(&self.node);
-        let container = begin(&worker, self.surroundings.run(self.image, self.command)).await?;
+        let container = start(&worker, self.options.into_request(self.image, self.command)).await?;
         let name = shown(&self.node, container.task().id());
         match self.format.output {
             Format::Json => print_json_line(&json!({"task": name, "node": self.node.as_str()})),
@@ -152,21 +152,21 @@ impl Run {
     async fn execute(self) -> Result<Finished, Failure> {
         let mut interrupts = Interrupts::listen()?;
         let worker = self.target.calls().await?.worker(&self.node);
-        let what = self.surroundings.run(self.image, self.command).attached();
+        let request = self.options.into_request(self.image, self.command).attached();
         let container = tokio::select! {
             biased;
-            _ = interrupts.next() => return Err(ended_by_user("interrupted; the container may have started: see `phalanx docker ps`")),
-            container = begin(&worker, what) => container?,
+            _ = interrupts.next() => return Err(interrupted("interrupted; the container may have started: see `phalanx docker ps`")),
+            container = start(&worker, request) => container?,
         };
         let mut writer = Writer::new(self.format.output, true);
-        let finished = until_end(&worker, &container, &mut writer, &mut interrupts).await?;
+        let finished = until_exit(&worker, &container, &mut writer, &mut interrupts).await?;
         writer.end(Some(finished.exit_code), None)?;
         Ok(finished)
     }
 }
 
 /// Streams the container's output and forwards signals to it until it exits.
-async fn until_end(
+async fn until_exit(
     worker: &WorkerHandle,
     container: &Container,
     writer: &mut Writer,
@@ -175,13 +175,13 @@ async fn until_end(
     let name = shown(worker.id(), container.task().id());
     tokio::select! {
         biased;
-        finished = attend(worker, container, writer) => match finished {
+        finished = stream_until_exit(worker, container, writer) => match finished {
             Ok(finished) => Ok(finished),
             Err(failure) => {
-                let and_now = format!("the container may still be running: see `phalanx task describe {name}`");
-                Err(given_up(container, failure, &and_now).await)
+                let hint = format!("the container may still be running: see `phalanx task describe {name}`");
+                Err(abandon(container, failure, &hint).await)
             }
         },
-        failure = pass_on(container, interrupts) => Err(failure),
+        failure = forward_signals(container, interrupts) => Err(failure),
     }
 }

@@ -3,11 +3,11 @@
 use clap::Args;
 use futures_util::{StreamExt, stream};
 use phalanx::{CallError, NodeId, TaskId};
-use phalanx_drivers::docker::{Container, ContainerError, Docker, DockerError, Stats as Used};
+use phalanx_drivers::docker::{Container, ContainerError, Docker, DockerError, Stats as ContainerStats};
 use phalanx_operator::{Calls, Client};
 use serde_json::{Value, json};
 
-use super::list::{Found, asked};
+use super::list::{ContainerList, with_query_timeout};
 use crate::exit::Failure;
 use crate::output::{Format, FormatArguments, Table, print_json, print_table};
 use crate::size::Size;
@@ -15,7 +15,7 @@ use crate::target::Target;
 use phalanx_operator::forms::{TaskName, find, shown};
 
 /// Maximum number of containers that are queried concurrently. Each query is a request to a Docker daemon.
-const ASKED_AT_ONCE_MAX: usize = 16;
+const QUERY_CONCURRENCY: usize = 16;
 
 const NANOSECONDS_PER_SECOND: f64 = 1e9;
 
@@ -31,20 +31,20 @@ pub(super) struct Stats {
 }
 
 /// A container's task name and its resource usage.
-type Row = (String, Used);
+type Row = (String, ContainerStats);
 
 impl Stats {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let (mut client, calls) = self.target.both().await?;
+        let (mut client, calls) = self.target.client_and_calls().await?;
         let (tasks, found) = tasks(&mut client, &calls, &self.task).await?;
-        let asking = tasks.into_iter().map(|(node, task)| {
+        let queries = tasks.into_iter().map(|(node, task)| {
             let calls = &calls;
             async move { (shown(&node, &task), used(calls, &node, &task).await) }
         });
-        let mut answers = stream::iter(asking).buffered(ASKED_AT_ONCE_MAX);
+        let mut responses = stream::iter(queries).buffered(QUERY_CONCURRENCY);
         let mut rows: Vec<Row> = Vec::new();
-        while let Some((name, answer)) = answers.next().await {
-            match answer {
+        while let Some((name, response)) = responses.next().await {
+            match response {
                 Ok(used) => rows.push((name, used)),
                 // When showing all containers, skip one that has exited since the listing.
                 Err(CallError::Failed(DockerError::NotRunning)) if self.task.is_empty() => {}
@@ -52,10 +52,10 @@ impl Stats {
             }
         }
         match self.format.output {
-            Format::Json => print_json(&rows.iter().map(form).collect())?,
+            Format::Json => print_json(&rows.iter().map(to_json).collect())?,
             Format::Table => print_table(&table(&rows))?,
         }
-        found.map_or(Ok(()), |found| found.complete())
+        found.map_or(Ok(()), |found| found.check_complete())
     }
 }
 
@@ -65,9 +65,9 @@ async fn tasks(
     client: &mut Client,
     calls: &Calls,
     names: &[TaskName],
-) -> Result<(Vec<(NodeId, TaskId)>, Option<Found>), Failure> {
+) -> Result<(Vec<(NodeId, TaskId)>, Option<ContainerList>), Failure> {
     if names.is_empty() {
-        let found = Found::ask(client, calls, Vec::new()).await?;
+        let found = ContainerList::query(client, calls, Vec::new()).await?;
         let running = found.containers.iter().filter(|(_, listed)| listed.has_task);
         let tasks =
             running.filter_map(|(node, listed)| Some((node.clone(), listed.container.task.parse().ok()?)));
@@ -80,17 +80,17 @@ async fn tasks(
     Ok((tasks, None))
 }
 
-async fn used(calls: &Calls, node: &NodeId, task: &TaskId) -> Result<Used, ContainerError> {
-    let worker = asked(calls.worker(node));
+async fn used(calls: &Calls, node: &NodeId, task: &TaskId) -> Result<ContainerStats, ContainerError> {
+    let worker = with_query_timeout(calls.worker(node));
     let handle = worker.task::<Docker>(task).await.map_err(|_| CallError::Failed(DockerError::NotRunning))?;
     Container::of(&worker, handle).stats().await
 }
 
-fn seconds(used: &Used) -> f64 {
+fn seconds(used: &ContainerStats) -> f64 {
     used.cpu_ns as f64 / NANOSECONDS_PER_SECOND
 }
 
-fn form((task, used): &Row) -> Value {
+fn to_json((task, used): &Row) -> Value {
     json!({
         "task": task,
         "cpu_seconds": seconds(used),
@@ -104,7 +104,7 @@ fn form((task, used): &Row) -> Value {
 
 fn table(rows: &[Row]) -> Table {
     let mut table = Table::new(&["TASK", "CPU", "MEMORY", "MEMORY LIMIT", "PROCESSES", "RECEIVED", "SENT"])
-        .keeps(&["TASK"]);
+        .key_columns(&["TASK"]);
     for (task, used) in rows {
         table.row([
             task.clone(),
@@ -124,8 +124,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_used_is_shown() {
-        let used = Used {
+    fn resource_usage_is_shown() {
+        let used = ContainerStats {
             cpu_ns: 1_250_000_000,
             memory_bytes: 3 << 20,
             memory_bytes_max: 1 << 30,
@@ -134,7 +134,7 @@ mod tests {
             sent_bytes: 0,
         };
         let rows = [("worker-1/control-1@1a2b#7".to_owned(), used)];
-        insta::assert_snapshot!(format!("{}\n{:#}", table(&rows).render(false), form(&rows[0])));
+        insta::assert_snapshot!(format!("{}\n{:#}", table(&rows).render(false), to_json(&rows[0])));
         insta::assert_snapshot!(table(&rows).at_widths());
     }
 }

@@ -11,7 +11,7 @@ use phalanx_operator::{Calls, Client, EventStream, EventsAsked, Liveness, Part, 
 use crate::exit::{Exit, Failure};
 
 /// Maximum number of events read from the connected node's stream in one batch.
-const TAKEN_AT_ONCE: usize = 1_024;
+const BATCH_SIZE: usize = 1_024;
 
 /// Number of events requested from each node beyond the limit, because some may duplicate another node's
 /// events.
@@ -19,7 +19,7 @@ const REPEATS_EXPECTED: u64 = 256;
 
 /// Selects the past events to fetch.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Wanted {
+pub(super) struct EventFilter {
     /// Only the connected node's events after the event with this number.
     pub(super) number: Option<u64>,
     /// Only events from this time on, by this machine's clock. 0 selects all events.
@@ -32,22 +32,22 @@ pub(super) struct Wanted {
 
 /// A merged stream of the past events of all control nodes.
 pub(super) struct History {
-    wanted: Wanted,
+    filter: EventFilter,
     calls: Option<Calls>,
-    tellers: Vec<Teller>,
+    sources: Vec<EventSource>,
     merge: Merge,
     /// The nodes that have already been reported as unreachable.
-    away: BTreeSet<NodeId>,
+    unreachable: BTreeSet<NodeId>,
 }
 
-struct Teller {
+struct EventSource {
     boot: Boot,
-    way: Way,
+    transport: Transport,
     /// The number of the last event received from this node.
     after: Option<u64>,
 }
 
-enum Way {
+enum Transport {
     /// The connected node streams its own events.
     Stream(Box<EventStream>, Window),
     /// Another control node's events are fetched page by page through the connected node.
@@ -55,13 +55,13 @@ enum Way {
 }
 
 /// Returns the live control nodes other than the connected one. Calls `on_unreachable` for each that is down.
-pub(super) fn others(status: &Status, mut is_away: impl FnMut(&NodeId, &str)) -> Vec<Boot> {
+pub(super) fn others(status: &Status, mut on_unreachable: impl FnMut(&NodeId, &str)) -> Vec<Boot> {
     let Part::Control(control) = &status.part else { return Vec::new() };
     let mut others = Vec::new();
     for member in control.members.iter().filter(|member| member.node.node != status.node.node) {
         match member.liveness {
             Liveness::Alive | Liveness::Suspect => others.push(member.node.clone()),
-            Liveness::Down => is_away(&member.node.node, "it is down"),
+            Liveness::Down => on_unreachable(&member.node.node, "it is down"),
             Liveness::Left => {}
         }
     }
@@ -69,57 +69,57 @@ pub(super) fn others(status: &Status, mut is_away: impl FnMut(&NodeId, &str)) ->
 }
 
 /// Warns that a node's events are missing, once per node.
-pub(super) fn complain(away: &mut BTreeSet<NodeId>, node: &NodeId, why: &str) {
-    if away.insert(node.clone()) {
-        say!("phalanx: {node} did not respond, so its events are missing: {why}");
+pub(super) fn warn_unreachable(unreachable: &mut BTreeSet<NodeId>, node: &NodeId, reason: &str) {
+    if unreachable.insert(node.clone()) {
+        errln!("phalanx: {node} did not respond, so its events are missing: {reason}");
     }
 }
 
 impl History {
-    pub(super) async fn ask(client: &mut Client, wanted: Wanted) -> Result<Self, Failure> {
+    pub(super) async fn query(client: &mut Client, filter: EventFilter) -> Result<Self, Failure> {
         let status = client.status().await?;
         let mut merge = Merge::default();
-        let stream = client.another().await?.events(Some(wanted.number.unwrap_or(0))).await?;
-        let way = Way::Stream(Box::new(stream), Window::new(wanted.from_unix_ms));
-        let mut tellers = vec![Teller { boot: status.node.clone(), way, after: None }];
+        let stream = client.another().await?.events(Some(filter.number.unwrap_or(0))).await?;
+        let route = Transport::Stream(Box::new(stream), Window::new(filter.from_unix_ms));
+        let mut sources = vec![EventSource { boot: status.node.clone(), transport: route, after: None }];
         merge.source();
-        let mut away = BTreeSet::new();
-        let mut others = match wanted.number {
+        let mut unreachable = BTreeSet::new();
+        let mut others = match filter.number {
             Some(_) => Vec::new(),
-            None => others(&status, |node, why| complain(&mut away, node, why)),
+            None => others(&status, |node, reason| warn_unreachable(&mut unreachable, node, reason)),
         };
         let mut calls = None;
         if !others.is_empty() {
             match client.calls().await {
-                Ok(way) => calls = Some(way),
+                Ok(route) => calls = Some(route),
                 Err(error) => {
-                    let why = error.to_string();
-                    others.drain(..).for_each(|boot| complain(&mut away, &boot.node, &why));
+                    let reason = error.to_string();
+                    others.drain(..).for_each(|boot| warn_unreachable(&mut unreachable, &boot.node, &reason));
                 }
             }
         }
         for boot in others {
             merge.source();
-            tellers.push(Teller { boot, way: Way::Pages, after: None });
+            sources.push(EventSource { boot, transport: Transport::Pages, after: None });
         }
-        Ok(Self { wanted, calls, tellers, merge, away })
+        Ok(Self { filter, calls, sources, merge, unreachable })
     }
 
     /// Returns the next event and the node that reported it, or `None` after the last event.
     pub(super) async fn next(&mut self) -> Result<Option<(Boot, ToldEvent)>, Failure> {
         loop {
             if let Some((at, event)) = self.merge.take_next() {
-                return Ok(Some((self.tellers[at].boot.clone(), event)));
+                return Ok(Some((self.sources[at].boot.clone(), event)));
             }
-            let (merge, wanted, calls) = (&self.merge, self.wanted, self.calls.as_ref());
-            let lacking = self.tellers.iter_mut().enumerate().filter(|(at, _)| merge.lacks(*at));
-            let asked = lacking.map(|(at, teller)| async move { (at, teller.tell(wanted, calls).await) });
-            let told = join_all(asked).await;
-            if told.is_empty() {
+            let (merge, filter, calls) = (&self.merge, self.filter, self.calls.as_ref());
+            let lacking = self.sources.iter_mut().enumerate().filter(|(at, _)| merge.lacks(*at));
+            let requests = lacking.map(|(at, source)| async move { (at, source.fetch(filter, calls).await) });
+            let fetched = join_all(requests).await;
+            if fetched.is_empty() {
                 return Ok(None);
             }
-            for (at, told) in told {
-                match told {
+            for (at, fetched) in fetched {
+                match fetched {
                     Ok((events, is_over)) => {
                         self.merge.add(at, events);
                         if is_over {
@@ -129,7 +129,11 @@ impl History {
                     // Source 0 is the connected node, through which all the others are reached.
                     Err(failure) if at == 0 => return Err(failure),
                     Err(failure) => {
-                        complain(&mut self.away, &self.tellers[at].boot.node, &failure.to_string());
+                        warn_unreachable(
+                            &mut self.unreachable,
+                            &self.sources[at].boot.node,
+                            &failure.to_string(),
+                        );
                         self.merge.end(at);
                     }
                 }
@@ -138,33 +142,33 @@ impl History {
     }
 
     /// Takes the set of nodes that have already been reported as unreachable.
-    pub(super) fn take_away(&mut self) -> BTreeSet<NodeId> {
-        std::mem::take(&mut self.away)
+    pub(super) fn take_unreachable(&mut self) -> BTreeSet<NodeId> {
+        std::mem::take(&mut self.unreachable)
     }
 
     /// Returns the number of the last event received from each node.
-    pub(super) fn places(self) -> impl Iterator<Item = (NodeId, u64)> {
-        self.tellers.into_iter().filter_map(|teller| Some((teller.boot.node, teller.after?)))
+    pub(super) fn cursors(self) -> impl Iterator<Item = (NodeId, u64)> {
+        self.sources.into_iter().filter_map(|source| Some((source.boot.node, source.after?)))
     }
 }
 
-impl Teller {
+impl EventSource {
     /// Fetches this node's next batch of events. Also returns whether the batch is the last one.
-    async fn tell(
+    async fn fetch(
         &mut self,
-        wanted: Wanted,
+        filter: EventFilter,
         calls: Option<&Calls>,
     ) -> Result<(Vec<ToldEvent>, bool), Failure> {
-        if let Way::Stream(stream, window) = &mut self.way {
+        if let Transport::Stream(stream, window) = &mut self.transport {
             let mut events = Vec::new();
-            while events.len() < TAKEN_AT_ONCE {
+            while events.len() < BATCH_SIZE {
                 match stream.next().await? {
                     Some(Told::Event(event)) => {
                         self.after = Some(event.number);
                         events.extend(window.take(event));
                     }
                     Some(Told::CaughtUp) => {
-                        self.after.get_or_insert(wanted.number.unwrap_or(0));
+                        self.after.get_or_insert(filter.number.unwrap_or(0));
                         events.extend(window.end());
                         return Ok((events, true));
                     }
@@ -174,17 +178,17 @@ impl Teller {
             return Ok((events, false));
         }
         let Some(calls) = calls else { return Ok((Vec::new(), true)) };
-        let newest = wanted.newest.map(|newest| newest.saturating_add(REPEATS_EXPECTED));
-        let asked = match self.after {
+        let newest = filter.newest.map(|newest| newest.saturating_add(REPEATS_EXPECTED));
+        let request = match self.after {
             None => EventsAsked {
-                within_ms: (wanted.from_unix_ms > 0)
-                    .then(|| wanted.unix_ms.saturating_sub(wanted.from_unix_ms)),
+                within_ms: (filter.from_unix_ms > 0)
+                    .then(|| filter.unix_ms.saturating_sub(filter.from_unix_ms)),
                 newest: newest.map(|newest| u32::try_from(newest).unwrap_or(u32::MAX)),
                 ..EventsAsked::default()
             },
             Some(after) => EventsAsked { after, ..EventsAsked::default() },
         };
-        let page = calls.events_of(&self.boot.node, asked).await.map_err(Failure::failed)?;
+        let page = calls.events_of(&self.boot.node, request).await.map_err(Failure::failed)?;
         (self.boot, self.after) = (page.node, Some(page.through));
         Ok((page.events, !page.more))
     }

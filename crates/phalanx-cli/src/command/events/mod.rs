@@ -1,6 +1,6 @@
 //! `phalanx events`: shows the events of the whole cluster or of one node.
 
-mod following;
+mod follow;
 mod history;
 
 use std::collections::VecDeque;
@@ -14,11 +14,11 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::exit::Failure;
-use crate::output::ending::Ending;
-use crate::output::{Format, FormatArguments, json, print_json_while_read, print_while_read, visible};
+use crate::output::task::Ending;
+use crate::output::{Format, FormatArguments, escape, json, print_json_while_read, print_while_read};
 use crate::target::Target;
-use following::Following;
-use history::{History, Wanted};
+use follow::Follower;
+use history::{EventFilter, History};
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -48,7 +48,7 @@ pub(crate) struct Arguments {
 
 impl Arguments {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let (began, unix_ms) = (Instant::now(), SystemWallClock.unix_ms());
+        let (started, unix_ms) = (Instant::now(), SystemWallClock.unix_ms());
         let (number, from_unix_ms) = match self.since {
             Some(Since::Number(number)) => (Some(number), 0),
             Some(Since::Span(span)) => {
@@ -61,60 +61,64 @@ impl Arguments {
         // A reader that resumes from an event number needs the next N events, not the last N.
         let newest = self.limit.filter(|_| number.is_none() && !self.follow);
         let mut client = self.target.connect().await?;
-        let wanted = Wanted { number, from_unix_ms, unix_ms, newest };
-        let mut history = History::ask(&mut client, wanted).await?;
-        let mut show = Show {
+        let filter = EventFilter { number, from_unix_ms, unix_ms, newest };
+        let mut history = History::query(&mut client, filter).await?;
+        let mut printer = EventPrinter {
             format: self.format.output,
-            left: self.limit.filter(|_| newest.is_none()),
-            names_tellers: number.is_none(),
+            remaining: self.limit.filter(|_| newest.is_none()),
+            shows_reporter: number.is_none(),
             repeats: (!self.all && number.is_none()).then(Repeats::default),
         };
-        if show.left == Some(0) {
+        if printer.remaining == Some(0) {
             return Ok(());
         }
         let mut last = VecDeque::new();
-        while let Some((by, event)) = history.next().await? {
+        while let Some((reporter, event)) = history.next().await? {
             match newest {
-                None if !show.event(&by, &event)? => return Ok(()),
+                None if !printer.event(&reporter, &event)? => return Ok(()),
                 None => {}
-                Some(_) if show.is_repeat(&by, &event) => {}
+                Some(_) if printer.is_repeat(&reporter, &event) => {}
                 Some(newest) => {
-                    last.push_back((by, event));
+                    last.push_back((reporter, event));
                     if last.len() as u64 > newest {
                         last.pop_front();
                     }
                 }
             }
         }
-        for (by, event) in last {
-            show.print(&by, &event)?;
+        for (reporter, event) in last {
+            printer.print(&reporter, &event)?;
         }
         if !self.follow {
             return Ok(());
         }
-        let away = history.take_away();
-        let following = Following {
-            after: history.places().collect(),
-            is_alone: number.is_some(),
+        let unreachable = history.take_unreachable();
+        let follower = Follower {
+            after: history.cursors().collect(),
+            is_single_node: number.is_some(),
             from_unix_ms,
             within: Duration::from_millis(unix_ms.saturating_sub(from_unix_ms)),
-            began,
-            away,
-            asked: None,
+            started,
+            unreachable,
+            connected_node: None,
         };
-        following.run(&self.target, client, &mut show).await
+        follower.run(&self.target, client, &mut printer).await
     }
 }
 
 /// Returns the last `count` events of all control nodes as JSON, deduplicated and sorted by time.
 pub(super) async fn newest(client: &mut Client, count: u64) -> Result<Vec<Value>, Failure> {
-    let wanted =
-        Wanted { number: None, from_unix_ms: 0, unix_ms: SystemWallClock.unix_ms(), newest: Some(count) };
-    let mut history = History::ask(client, wanted).await?;
+    let filter = EventFilter {
+        number: None,
+        from_unix_ms: 0,
+        unix_ms: SystemWallClock.unix_ms(),
+        newest: Some(count),
+    };
+    let mut history = History::query(client, filter).await?;
     let (mut repeats, mut newest) = (Repeats::default(), VecDeque::new());
-    while let Some((by, event)) = history.next().await? {
-        if !repeats.is_repeat(&by, &event.kind) {
-            newest.push_back(form(&by, &event, true));
+    while let Some((reporter, event)) = history.next().await? {
+        if !repeats.is_repeat(&reporter, &event.kind) {
+            newest.push_back(form(&reporter, &event, true));
             if newest.len() as u64 > count {
                 newest.pop_front();
             }
@@ -124,48 +128,49 @@ pub(super) async fn newest(client: &mut Client, count: u64) -> Result<Vec<Value>
 }
 
 /// Prints events, with optional deduplication and a limit on their number.
-struct Show {
+struct EventPrinter {
     format: Format,
     /// The number of events still to print, if there is a limit.
-    left: Option<u64>,
+    remaining: Option<u64>,
     /// Whether each line names the node that reported the event.
-    names_tellers: bool,
+    shows_reporter: bool,
     /// The events already printed, for deduplication. `None` if duplicates are printed too.
     repeats: Option<Repeats>,
 }
 
-impl Show {
-    fn is_repeat(&mut self, by: &Boot, event: &ToldEvent) -> bool {
-        self.repeats.as_mut().is_some_and(|repeats| repeats.is_repeat(by, &event.kind))
+impl EventPrinter {
+    fn is_repeat(&mut self, reporter: &Boot, event: &ToldEvent) -> bool {
+        self.repeats.as_mut().is_some_and(|repeats| repeats.is_repeat(reporter, &event.kind))
     }
 
     /// Prints an event unless it is a duplicate. Returns `false` once the limit is reached.
-    fn event(&mut self, by: &Boot, event: &ToldEvent) -> Result<bool, Failure> {
-        if !self.is_repeat(by, event) {
-            self.print(by, event)?;
-            if let Some(left) = &mut self.left {
-                *left = left.saturating_sub(1);
+    fn event(&mut self, reporter: &Boot, event: &ToldEvent) -> Result<bool, Failure> {
+        if !self.is_repeat(reporter, event) {
+            self.print(reporter, event)?;
+            if let Some(remaining) = &mut self.remaining {
+                *remaining = remaining.saturating_sub(1);
             }
         }
-        Ok(self.left != Some(0))
+        Ok(self.remaining != Some(0))
     }
 
-    fn print(&self, by: &Boot, event: &ToldEvent) -> Result<(), Failure> {
+    fn print(&self, reporter: &Boot, event: &ToldEvent) -> Result<(), Failure> {
         match self.format {
-            Format::Json => print_json_while_read(&form(by, event, self.names_tellers)),
-            Format::Table => print_while_read(&(line(event, self.names_tellers.then_some(by)) + "\n")),
+            Format::Json => print_json_while_read(&form(reporter, event, self.shows_reporter)),
+            Format::Table => print_while_read(&(line(event, self.shows_reporter.then_some(reporter)) + "\n")),
         }
     }
 }
 
-fn line(event: &ToldEvent, by: Option<&Boot>) -> String {
+fn line(event: &ToldEvent, reporter: Option<&Boot>) -> String {
     let name = json::event_name(&event.kind);
-    let by = by.map(|by| format!("{:<12}  ", by.node.as_str())).unwrap_or_default();
-    let (time, words) = (json::time(event.unix_ms), words(&event.kind));
-    visible::line(format!("{}  {time}  {by}{name:<18}  {words}", event.number).trim_end()).into_owned()
+    let reporter = reporter.map(|reporter| format!("{:<12}  ", reporter.node.as_str())).unwrap_or_default();
+    let (time, description) = (json::time(event.unix_ms), describe(&event.kind));
+    escape::line(format!("{}  {time}  {reporter}{name:<18}  {description}", event.number).trim_end())
+        .into_owned()
 }
 
-fn words(kind: &EventKind) -> String {
+fn describe(kind: &EventKind) -> String {
     match kind {
         EventKind::Joined { node, address: Some(address) } => format!("{node} at {address}"),
         EventKind::Joined { node, address: None }
@@ -177,9 +182,9 @@ fn words(kind: &EventKind) -> String {
         EventKind::Expelled => "this node was removed from the cluster".to_owned(),
         EventKind::PartitionOccurred => "this node cannot reach a majority of the control nodes".to_owned(),
         EventKind::PartitionHealed => "this node can reach a majority again".to_owned(),
-        EventKind::PartitionSuspected { away } => {
-            let away: Vec<&str> = away.iter().map(|node| node.as_str()).collect();
-            format!("{} went down at the same time: probably a network partition", away.join(", "))
+        EventKind::PartitionSuspected { away: unreachable } => {
+            let unreachable: Vec<&str> = unreachable.iter().map(|node| node.as_str()).collect();
+            format!("{} went down at the same time: probably a network partition", unreachable.join(", "))
         }
         EventKind::PartitionEnded => "all unreachable control nodes are back or were removed".to_owned(),
         EventKind::RosterUpdated { version } => format!("version {version}"),
@@ -203,20 +208,20 @@ fn words(kind: &EventKind) -> String {
         }
         EventKind::Job { job, attempt, node, what, reason } => {
             let subject = crate::output::attempt_name(attempt.as_ref().unwrap_or(job));
-            let place = node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
+            let location = node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
             let why = if reason.is_empty() { String::new() } else { format!(": {reason}") };
-            format!("{subject}{place}: {what}{why}")
+            format!("{subject}{location}: {what}{why}")
         }
-        EventKind::TaskStarted(task) => format!("{} is running {}", task.node, task_words(task)),
+        EventKind::TaskStarted(task) => format!("{} is running {}", task.node, describe_task(task)),
         EventKind::TaskStopped { task, state, reason } => {
-            let Ending { state, words, .. } = Ending::told(&task.class, *state, reason);
-            format!("{} ran {}: {state}: {words}", task.node, task_words(task))
+            let Ending { state, words: describe, .. } = Ending::told(&task.class, *state, reason);
+            format!("{} ran {}: {state}: {describe}", task.node, describe_task(task))
         }
         EventKind::Gap { after } => format!("the events after {after} are not available on this node"),
     }
 }
 
-fn task_words(task: &TaskTold) -> String {
+fn describe_task(task: &TaskTold) -> String {
     let TaskTold { task, class, instance, .. } = task;
     match instance {
         Some(instance) => format!("{} ({class}, task {task})", crate::output::attempt_name(instance)),
@@ -232,21 +237,21 @@ mod tests {
     use crate::output::samples;
 
     #[test]
-    fn events_are_told_in_lines() {
+    fn events_are_formatted_as_lines() {
         let lines: Vec<String> = samples::events().iter().map(|event| line(event, None)).collect();
         insta::assert_snapshot!(lines.join("\n"));
     }
 
     #[test]
-    fn among_events_of_several_nodes_each_says_whose_it_is() {
-        let by = samples::boot("control-1");
+    fn merged_events_name_their_reporting_node() {
+        let reporter = samples::boot("control-1");
         let event = |kind| ToldEvent { number: 7, unix_ms: 0, kind };
         let (occurred, down) =
             (event(EventKind::PartitionOccurred), event(EventKind::Down(samples::boot("control-2"))));
-        assert!(line(&down, Some(&by)).contains("Z  control-1     down "));
+        assert!(line(&down, Some(&reporter)).contains("Z  control-1     down "));
         let nodes = |event, names| {
-            let form = form(&by, event, names);
-            (form["node"].as_str().map(str::to_owned), form["told_by"].as_str() == Some("control-1"))
+            let view = form(&reporter, event, names);
+            (view["node"].as_str().map(str::to_owned), view["told_by"].as_str() == Some("control-1"))
         };
         assert_eq!(nodes(&down, true), (Some("control-2".to_owned()), true));
         assert_eq!(nodes(&occurred, true), (Some("control-1".to_owned()), true));
@@ -258,8 +263,9 @@ mod tests {
     }
 
     #[test]
-    fn the_json_forms_are_stable() {
-        let lines: Vec<String> = samples::events().iter().map(|told| event(told).to_string()).collect();
+    fn json_output_is_stable() {
+        let lines: Vec<String> =
+            samples::events().iter().map(|reported| event(reported).to_string()).collect();
         insta::assert_snapshot!(lines.join("\n"));
     }
 }

@@ -9,9 +9,9 @@ use phalanx_operator::Client;
 use phalanx_operator::forms::TimeSpan;
 use serde_json::json;
 
-use super::comparing::compare;
+use super::diff::compare;
+use super::poll::until_settled;
 use super::read::read;
-use super::waiting::until_settled;
 use crate::exit::Failure;
 use crate::output::{Format, FormatArguments, print_json_line};
 use crate::target::Target;
@@ -74,13 +74,13 @@ pub(super) async fn report(
 ) -> Result<(), Failure> {
     match format {
         Format::Json => {
-            let form = json!({"name": spec.name.as_str(), "version": spec.version, "task_version": spec.task_version});
-            print_json_line(&form)?;
+            let view = json!({"name": spec.name.as_str(), "version": spec.version, "task_version": spec.task_version});
+            print_json_line(&view)?;
         }
-        Format::Table => say!("{} is at version {}", spec.name, spec.version),
+        Format::Table => errln!("{} is at version {}", spec.name, spec.version),
     }
-    if let Some(patience) = wait.wait {
-        until_settled(client, spec, Duration::from(patience), format).await?;
+    if let Some(limit) = wait.wait {
+        until_settled(client, spec, Duration::from(limit), format).await?;
     }
     Ok(())
 }

@@ -8,7 +8,7 @@ use phalanx_operator::forms::TimeSpan;
 use serde_json::json;
 
 use super::apply::{Wait, report};
-use super::waiting::until_gone;
+use super::poll::until_gone;
 use crate::exit::Failure;
 use crate::output::{Format, FormatArguments, print_json_line};
 use crate::target::Target;
@@ -78,7 +78,7 @@ struct Change {
 impl Change {
     /// Reads the job's spec, applies `change` to it, and writes it back. A concurrent change by another
     /// operator may be overwritten.
-    async fn make(
+    async fn update(
         self,
         job: JobName,
         change: impl FnOnce(&mut JobSpec) -> Result<(), Failure>,
@@ -104,7 +104,7 @@ impl Scale {
             spec.count = Count::Exactly(count);
             Ok(())
         };
-        change.make(job, scale).await
+        change.update(job, scale).await
     }
 }
 
@@ -114,7 +114,7 @@ impl Stop {
             spec.stopped = true;
             Ok(())
         };
-        self.change.make(self.job, stop).await
+        self.change.update(self.job, stop).await
     }
 }
 
@@ -140,17 +140,17 @@ impl Remove {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         let mut client = self.target.connect().await?;
         client.remove_job(self.job.clone()).await?;
-        if let Some(patience) = self.wait {
-            until_gone(&mut client, &self.job, Duration::from(patience)).await?;
+        if let Some(limit) = self.wait {
+            until_gone(&mut client, &self.job, Duration::from(limit)).await?;
         }
         match self.format.output {
             Format::Json => print_json_line(&json!({"name": self.job.as_str(), "gone": self.wait.is_some()})),
             Format::Table if self.wait.is_some() => {
-                say!("{} is removed", self.job);
+                errln!("{} is removed", self.job);
                 Ok(())
             }
             Format::Table => {
-                say!("{}: stopping its tasks", self.job);
+                errln!("{}: stopping its tasks", self.job);
                 Ok(())
             }
         }

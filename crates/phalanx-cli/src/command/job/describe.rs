@@ -7,8 +7,8 @@ use phalanx::{Count, InstanceRecord, JobName, JobSpec, Jobs, LostPolicy};
 use phalanx_operator::JobDetails;
 
 use crate::exit::Failure;
-use crate::output::ending::command_line;
-use crate::output::{Format, FormatArguments, Table, print, print_json, room, visible};
+use crate::output::task::command_line;
+use crate::output::{Format, FormatArguments, Table, escape, print, print_json, terminal_width};
 use crate::target::Target;
 use phalanx_operator::forms::{self, Ages, ages, health_words, program, reason, shown};
 
@@ -25,55 +25,55 @@ pub(crate) struct Describe {
 
 impl Describe {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let (mut client, calls) = self.target.both().await?;
+        let (mut client, calls) = self.target.client_and_calls().await?;
         let details = client.job(self.job).await?;
-        let waits = reason(&mut client, &details).await?;
+        let wait_reason = reason(&mut client, &details).await?;
         let ages = ages(&calls, &details.instances).await;
         match self.format.output {
-            Format::Json => print_json(&forms::job(&details, &ages, waits.as_deref())),
-            Format::Table => print(&text(&details, &ages, waits.as_deref(), room())),
+            Format::Json => print_json(&forms::job(&details, &ages, wait_reason.as_deref())),
+            Format::Table => print(&text(&details, &ages, wait_reason.as_deref(), terminal_width())),
         }
     }
 }
 
-fn shown_time(time: Duration) -> String {
+fn format_duration(time: Duration) -> String {
     humantime::format_duration(time).to_string()
 }
 
-fn head(details: &JobDetails, waits: Option<&str>) -> Vec<String> {
+fn summary_lines(details: &JobDetails, wait_reason: Option<&str>) -> Vec<String> {
     let spec = &details.spec;
     let mut lines = Vec::new();
-    let mut say = |name: &str, value: String| lines.push(format!("{name:<10}{value}"));
-    say("job", spec.name.to_string());
-    say("status", details.status.clone());
-    if let Some(waits) = waits {
-        say("waiting", waits.to_owned());
+    let mut field = |name: &str, value: String| lines.push(format!("{name:<10}{value}"));
+    field("job", spec.name.to_string());
+    field("status", details.status.clone());
+    if let Some(wait_reason) = wait_reason {
+        field("waiting", wait_reason.to_owned());
     }
-    say("version", format!("{} (task version {})", spec.version, spec.task_version));
-    say("class", format!("{}/{}", spec.class.name, spec.class.version));
+    field("version", format!("{} (task version {})", spec.version, spec.task_version));
+    field("class", format!("{}/{}", spec.class.name, spec.class.version));
     let runs = program(spec);
     if !runs.is_empty() {
-        say("program", command_line(&runs));
+        field("program", command_line(&runs));
     }
     let count = match spec.count {
         Count::Exactly(count) => count.to_string(),
         Count::PerNode => "per-node".to_owned(),
     };
-    say("count", if spec.stopped { format!("{count}, stopped") } else { count });
-    let place = spec.requirements.selector.of_labels().to_string();
-    if !place.is_empty() {
-        say("where", place);
+    field("count", if spec.stopped { format!("{count}, stopped") } else { count });
+    let selector = spec.requirements.selector.of_labels().to_string();
+    if !selector.is_empty() {
+        field("where", selector);
     }
     if let Some(health) = health_words(spec) {
-        say("health", health);
+        field("health", health);
     }
-    say("restart", restart(spec));
-    say(
+    field("restart", restart(spec));
+    field(
         "on lost",
         match spec.on_lost {
             LostPolicy::Keep => "keep".to_owned(),
-            LostPolicy::StopAfter(after) => format!("stop after {}", shown_time(after)),
-            LostPolicy::Replace { lost_after } => format!("replace after {}", shown_time(lost_after)),
+            LostPolicy::StopAfter(after) => format!("stop after {}", format_duration(after)),
+            LostPolicy::Replace { lost_after } => format!("replace after {}", format_duration(lost_after)),
         },
     );
     lines
@@ -81,21 +81,25 @@ fn head(details: &JobDetails, waits: Option<&str>) -> Vec<String> {
 
 fn restart(spec: &JobSpec) -> String {
     let restart = &spec.restart;
-    let most = restart
-        .restarts_max
-        .map_or(String::new(), |most| format!(", at most {most} times in {}", shown_time(restart.window)));
-    let pauses = format!("{} to {}", shown_time(restart.pause_initial), shown_time(restart.pause_max));
-    format!("{}, backoff {pauses}{most}", forms::when(restart.when))
+    let limit = restart.restarts_max.map_or(String::new(), |limit| {
+        format!(", at most {limit} times in {}", format_duration(restart.window))
+    });
+    let backoff =
+        format!("{} to {}", format_duration(restart.pause_initial), format_duration(restart.pause_max));
+    format!("{}, backoff {backoff}{limit}", forms::when(restart.when))
 }
 
 fn table(instances: &[InstanceRecord], ages: &Ages) -> Table {
     let mut table = Table::new(&["INSTANCE", "STATE", "ATTEMPT", "NODE", "RUN TIME", "TASK"])
-        .keeps(&["INSTANCE", "STATE", "TASK"]);
+        .key_columns(&["INSTANCE", "STATE", "TASK"]);
     for record in instances {
-        let node = record.place.as_ref().map(|place| place.node.to_string()).unwrap_or_default();
-        let age = ages.get(&record.instance).map(|ms| shown_time(Duration::from_secs(ms / 1_000)));
-        let task =
-            record.place.as_ref().zip(Jobs::task(record)).map(|(place, task)| shown(&place.node, &task));
+        let node = record.place.as_ref().map(|placement| placement.node.to_string()).unwrap_or_default();
+        let age = ages.get(&record.instance).map(|ms| format_duration(Duration::from_secs(ms / 1_000)));
+        let task = record
+            .place
+            .as_ref()
+            .zip(Jobs::task(record))
+            .map(|(placement, task)| shown(&placement.node, &task));
         table.row([
             crate::output::instance_name(&record.job, &record.instance),
             record.state.to_string(),
@@ -110,33 +114,33 @@ fn table(instances: &[InstanceRecord], ages: &Ages) -> Table {
 
 /// Returns the lines that describe how an instance's last attempt ended, followed by its last lines of
 /// output.
-fn last_end(record: &InstanceRecord) -> Vec<String> {
+fn last_exit(record: &InstanceRecord) -> Vec<String> {
     // Skip attempts that were refused for lack of capacity: the summary already shows that the job is
     // waiting.
     let Some(ended) = record.ended.iter().rfind(|ended| !ended.found_no_room()) else { return Vec::new() };
     let node = ended.node.as_ref().map_or(String::new(), |node| format!(" on {node}"));
     let reason = if ended.reason.is_empty() { String::new() } else { format!(": {}", ended.reason) };
-    let head = format!(
+    let heading = format!(
         "{} attempt {}{node} {}{reason}",
         crate::output::instance_name(&record.job, &record.instance),
         ended.attempt,
         ended.state
     );
     let lines = ended.last_lines.iter().map(|line| format!("    {line}"));
-    [head].into_iter().chain(lines).collect()
+    [heading].into_iter().chain(lines).collect()
 }
 
-fn text(details: &JobDetails, ages: &Ages, waits: Option<&str>, room: Option<usize>) -> String {
-    let mut text = visible::lines(head(details, waits));
+fn text(details: &JobDetails, ages: &Ages, wait_reason: Option<&str>, width: Option<usize>) -> String {
+    let mut text = escape::lines(summary_lines(details, wait_reason));
     if !details.instances.is_empty() {
-        text.push_str(&format!("\n{}", table(&details.instances, ages).render_in(room, false)));
+        text.push_str(&format!("\n{}", table(&details.instances, ages).render_in(width, false)));
     }
     if details.more > 0 {
         text.push_str(&format!("and {} more\n", details.more));
     }
-    let ends: Vec<String> = details.instances.iter().flat_map(last_end).collect();
-    if !ends.is_empty() {
-        text.push_str(&format!("\n{}", visible::lines(ends)));
+    let exits: Vec<String> = details.instances.iter().flat_map(last_exit).collect();
+    if !exits.is_empty() {
+        text.push_str(&format!("\n{}", escape::lines(exits)));
     }
     text
 }
@@ -165,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_job_is_described_with_the_ends_of_its_instances() {
+    fn job_description_includes_the_last_exit_of_each_instance() {
         let class = Class { name: "process".into(), version: 1 };
         let mut spec = JobSpec::new("shop/web".parse().unwrap(), class, Bytes::new(), Count::Exactly(2));
         spec.requirements.selector = "gpu && !spot".parse().unwrap();
@@ -188,9 +192,9 @@ mod tests {
         ];
         let details = JobDetails { spec, status: "degraded".into(), instances, more: 7 };
         let ages = Ages::from([(InstanceName::Index(0), 61_500)]);
-        let waits = Some("no worker matches: of 1 worker 1 is not ready");
-        let form = forms::job(&details, &ages, waits);
-        insta::assert_snapshot!(format!("{}\n{form:#}", text(&details, &ages, waits, None)));
+        let wait_reason = Some("no worker matches: of 1 worker 1 is not ready");
+        let view = forms::job(&details, &ages, wait_reason);
+        insta::assert_snapshot!(format!("{}\n{view:#}", text(&details, &ages, wait_reason, None)));
         insta::assert_snapshot!(table(&details.instances, &ages).at_widths());
     }
 }

@@ -30,8 +30,8 @@ impl List {
 
 fn table(jobs: &[JobLine], waits: &Waits) -> Table {
     let mut table = Table::new(&["JOB", "STATUS", "RUNNING", "DESIRED", "CLASS", "VERSION", "REASON"])
-        .keeps(&["JOB", "STATUS"])
-        .reads(&["REASON"]);
+        .key_columns(&["JOB", "STATUS"])
+        .reason_columns(&["REASON"]);
     for job in jobs {
         let desired = job.desired.map_or("per-node".to_owned(), |count| count.to_string());
         let (running, version) = (job.running.to_string(), job.version.to_string());
@@ -58,8 +58,8 @@ mod tests {
         };
         let jobs = [job("shop/web", Some(4), "placing"), job("watch", None, "placed")];
         let waits = Waits::from([(jobs[0].name.clone(), "2 workers are full (64 of 64 tasks)".to_owned())]);
-        let forms = forms(&jobs, &waits);
-        insta::assert_snapshot!(format!("{}\n{forms:#}", table(&jobs, &waits).render(false)));
+        let views = forms(&jobs, &waits);
+        insta::assert_snapshot!(format!("{}\n{views:#}", table(&jobs, &waits).render(false)));
         insta::assert_snapshot!(table(&jobs, &waits).at_widths());
     }
 }

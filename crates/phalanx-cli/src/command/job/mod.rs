@@ -2,15 +2,15 @@
 
 mod apply;
 mod change;
-mod comparing;
 mod describe;
+mod diff;
 mod list;
 #[cfg(any(feature = "process", feature = "docker"))]
 mod logs;
+mod poll;
 mod read;
 mod show;
 mod wait;
-mod waiting;
 
 use clap::Subcommand;
 

@@ -11,20 +11,20 @@ use phalanx_operator::forms::job_of as spec;
 
 use crate::exit::Failure;
 use crate::size::Size;
-use crate::written;
+use crate::toml_file;
 
 /// Size limit of a job file. The cluster would reject a larger job anyway.
 const FILE_BYTES_MAX: u64 = 64 << 10;
 
 /// Reads a job spec from a file, or from standard input if `path` is `-`.
 pub(super) fn read(path: &Path) -> Result<JobSpec, Failure> {
-    let place = if path.as_os_str() == "-" { "standard input".into() } else { path.display().to_string() };
-    let wrong = |words: String| Failure::usage(format!("{place}: {words}"));
-    let text = text(path).map_err(|error| wrong(error.to_string()))?;
-    let table =
-        written::table(&text).map_err(|(line, words)| Failure::usage(format!("{place}:{line}: {words}")))?;
-    spec(table).map_err(|mistakes| {
-        let lines: Vec<String> = mistakes.iter().map(|mistake| format!("{place}: {mistake}")).collect();
+    let source = if path.as_os_str() == "-" { "standard input".into() } else { path.display().to_string() };
+    let invalid = |message: String| Failure::usage(format!("{source}: {message}"));
+    let text = text(path).map_err(|error| invalid(error.to_string()))?;
+    let table = toml_file::table(&text)
+        .map_err(|(line, message)| Failure::usage(format!("{source}:{line}: {message}")))?;
+    spec(table).map_err(|errors| {
+        let lines: Vec<String> = errors.iter().map(|error| format!("{source}: {error}")).collect();
         Failure::usage(lines.join("\n"))
     })
 }
@@ -66,18 +66,18 @@ mod tests {
     const LEAST: &str = "name = \"web\"\ncount = 3\n[process]\nprogram = \"sh\"\n";
 
     #[test]
-    fn a_name_a_count_and_a_program_are_enough() {
+    fn name_count_and_program_are_sufficient() {
         let spec = read(LEAST).unwrap();
-        let usual =
+        let expected =
             JobSpec::new("web".parse().unwrap(), spec.class.clone(), spec.body.clone(), Count::Exactly(3));
-        assert_eq!(spec, usual);
+        assert_eq!(spec, expected);
         assert_eq!(spec.class.name, "process");
         let everywhere = read(&LEAST.replace("= 3", "= \"per-node\"")).unwrap();
         assert_eq!(everywhere.count, Count::PerNode);
     }
 
     #[test]
-    fn everything_is_read() {
+    fn all_keys_are_parsed() {
         let spec = read(
             r#"
             name = "shop/web"
@@ -117,7 +117,7 @@ mod tests {
             cpu_seconds: Some(7),
             open_files: Some(64),
         };
-        let run = run.folder("/srv").keep().limits(limits).must_succeed().without_output_events();
+        let run = run.directory("/srv").keep().limits(limits).must_succeed().without_output_events();
         let seconds = Duration::from_secs;
         let usual = Jobs::spec::<Process>("shop/web".parse().unwrap(), &run, Count::Exactly(2)).unwrap();
         let preferences = Preferences::new(Ranking::Pack(Metric::Cpu)).prefer("zone=a".parse().unwrap(), 50);
@@ -151,8 +151,8 @@ mod tests {
     }
 
     #[test]
-    fn every_mistake_is_told_with_its_key() {
-        let told = read(
+    fn every_error_names_its_key() {
+        let errors = read(
             r#"
             name = "a b"
             count = "all"
@@ -179,16 +179,16 @@ mod tests {
             "#,
         )
         .unwrap_err();
-        insta::assert_snapshot!(told.join("\n"));
+        insta::assert_snapshot!(errors.join("\n"));
         let least = read("").unwrap_err();
         assert_eq!(least.len(), 3, "{least:?}");
-        assert!(least.iter().all(|mistake| mistake.contains("missing: ")), "{least:?}");
+        assert!(least.iter().all(|error| error.contains("missing: ")), "{least:?}");
     }
 
     #[test]
-    fn a_job_is_read_as_people_write_and_save_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("web.toml");
+    fn job_file_tolerates_encodings_and_spellings() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("web.toml");
         let read = |bytes: &[u8]| {
             std::fs::write(&path, bytes).unwrap();
             super::read(&path).map_err(|failure| failure.to_string())
@@ -201,20 +201,20 @@ mod tests {
         {
             assert_eq!(read(bytes), read(usual.as_bytes()), "{}", bytes.escape_ascii());
         }
-        for (wrong, told) in [
+        for (wrong, expected) in [
             (usual.replace("\"sh\"", "\"\"").as_bytes(), "process.program: missing"),
             (usual.replace("90s", "5M").as_bytes(), "5m for minutes"),
             (&[usual.as_bytes(), b"# Z\xfcrich"].concat(), "save it as UTF-8"),
         ] {
-            assert!(read(wrong).unwrap_err().contains(told), "{told}");
+            assert!(read(wrong).unwrap_err().contains(expected), "{expected}");
         }
     }
 
     #[test]
-    fn the_sample_of_the_manual_is_a_job() {
+    fn sample_in_the_manual_is_a_valid_job() {
         let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/guides/jobs.md");
         let page = std::fs::read_to_string(page).unwrap();
-        let sample = page.split("```toml\n").find(|part| part.starts_with("name = ")).unwrap();
+        let sample = page.split("```toml\n").find(|block| block.starts_with("name = ")).unwrap();
         let spec = read(sample.split("```").next().unwrap()).unwrap();
         assert_eq!((spec.name.as_str(), spec.count), ("shop/web", Count::Exactly(3)));
         assert_eq!(spec.restart.when, RestartWhen::OnFailure);
@@ -222,7 +222,7 @@ mod tests {
 
     #[cfg(feature = "docker")]
     #[test]
-    fn containers_are_jobs_too() {
+    fn docker_jobs_are_parsed() {
         use phalanx_drivers::docker::{Limits, MountSource, Pull, Run, Work};
 
         let least = "name = \"web\"\ncount = 1\n[docker]\nimage = \"app:3\"\n";
@@ -252,25 +252,25 @@ mod tests {
             "#;
         let limits = Limits { memory_bytes: Some(1 << 30), cpu_percent: Some(50), processes: Some(9) };
         let run = usual.pull(Pull::Always).entrypoint(["serve"]).command(["--port", "80"]);
-        let run = run.environment("MODE", "fast").folder("/work").user("1000:1000").network("bridge");
+        let run = run.environment("MODE", "fast").directory("/work").user("1000:1000").network("bridge");
         let run = run.port(80, 8080).mount_read_only(MountSource::Volume("data".into()), "/data");
         let run =
             run.mount(MountSource::Memory(1 << 20), "/tmp").read_only().init().privileged().limits(limits);
         assert_eq!(read(&all).unwrap(), spec_of(&run));
         let wrong = read("name = \"web\"\ncount = 1\n[docker]\nports = [80]\nkeep = true\n").unwrap_err();
-        assert!(wrong.iter().any(|mistake| mistake.starts_with("docker.image: missing")), "{wrong:?}");
+        assert!(wrong.iter().any(|error| error.starts_with("docker.image: missing")), "{wrong:?}");
         assert!(
-            wrong.iter().any(|mistake| mistake.starts_with("docker.ports: \"80\": invalid port")),
+            wrong.iter().any(|error| error.starts_with("docker.ports: \"80\": invalid port")),
             "{wrong:?}"
         );
-        assert!(wrong.iter().any(|mistake| mistake.starts_with("docker.keep: unknown key")), "{wrong:?}");
+        assert!(wrong.iter().any(|error| error.starts_with("docker.keep: unknown key")), "{wrong:?}");
         assert_eq!(wrong.len(), 3, "{wrong:?}");
         let both = read(&(LEAST.to_owned() + "[docker]\nimage = \"app\"\n")).unwrap_err();
         assert_eq!(both, ["docker: give either this or [process]"]);
     }
 
     #[test]
-    fn what_cannot_be_is_refused() {
+    fn invalid_jobs_are_rejected() {
         let parallel =
             read(&LEAST.replace("[process]", "update = { max-parallel = 0 }\n[process]")).unwrap_err();
         assert!(parallel[0].contains("0 instances at a time"), "{parallel:?}");

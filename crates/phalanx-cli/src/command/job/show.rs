@@ -25,7 +25,7 @@ impl Show {
         let spec = self.target.connect().await?.job(self.job).await?.spec;
         let file = file_of(&spec);
         if !file.is_whole {
-            say!(
+            errln!(
                 "phalanx: this job was created through the API and cannot be fully expressed as a job \
                  file: do not apply this output"
             );

@@ -6,7 +6,7 @@ use clap::Args;
 use phalanx::JobName;
 use phalanx_operator::forms::TimeSpan;
 
-use super::waiting::until_ended;
+use super::poll::until_ended;
 use crate::exit::Failure;
 use crate::output::FormatArguments;
 use crate::target::Target;

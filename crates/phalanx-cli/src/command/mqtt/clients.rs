@@ -4,21 +4,21 @@ use phalanx::NodeId;
 use phalanx_operator::{MqttClient, MqttConnection};
 use serde_json::{Value, json};
 
-use crate::output::{Table, json as forms, visible};
+use crate::output::{Table, escape, json as forms};
 use crate::size::Size;
 
 /// An MQTT client, and the control node that holds its session.
-pub(super) type Found<'a> = (&'a MqttClient, &'a NodeId);
+pub(super) type HostedClient<'a> = (&'a MqttClient, &'a NodeId);
 
 /// Returns the JSON view of a client for `mqtt ls`.
-pub(super) fn form(found: &Found<'_>) -> Value {
-    let mut form = json!({"client": found.0.id});
-    forms::add(&mut form, session(found));
-    form
+pub(super) fn view(found: &HostedClient<'_>) -> Value {
+    let mut view = json!({"client": found.0.id});
+    forms::add(&mut view, session(found));
+    view
 }
 
 /// Returns the JSON view of a client's session on one control node.
-pub(super) fn session((client, node): &Found<'_>) -> Value {
+pub(super) fn session((client, node): &HostedClient<'_>) -> Value {
     let connection = |connection: &MqttConnection| {
         json!({
             "address": connection.address.to_string(),
@@ -39,7 +39,7 @@ pub(super) fn session((client, node): &Found<'_>) -> Value {
     })
 }
 
-pub(super) fn table(found: &[Found<'_>]) -> Table {
+pub(super) fn table(found: &[HostedClient<'_>]) -> Table {
     let mut table = Table::new(&[
         "CLIENT",
         "NODE",
@@ -50,16 +50,17 @@ pub(super) fn table(found: &[Found<'_>]) -> Table {
         "QUEUED",
         "LOST",
     ])
-    .keeps(&["CLIENT", "NODE"]);
+    .key_columns(&["CLIENT", "NODE"]);
     for (client, node) in found {
-        let of_connection =
-            |say: fn(&MqttConnection) -> String| client.connection.as_ref().map(say).unwrap_or_default();
+        let connection_cell = |format: fn(&MqttConnection) -> String| {
+            client.connection.as_ref().map(format).unwrap_or_default()
+        };
         table.row([
             client.id.clone(),
             node.to_string(),
-            of_connection(|connection| connection.address.to_string()),
-            of_connection(|connection| connection.version.clone()),
-            of_connection(|connection| forms::time(connection.since_unix_ms)),
+            connection_cell(|connection| connection.address.to_string()),
+            connection_cell(|connection| connection.version.clone()),
+            connection_cell(|connection| forms::time(connection.since_unix_ms)),
             client.subscriptions.to_string(),
             client.queued.to_string(),
             client.lost.to_string(),
@@ -68,7 +69,7 @@ pub(super) fn table(found: &[Found<'_>]) -> Table {
     table
 }
 
-pub(super) fn description((client, node): &Found<'_>) -> String {
+pub(super) fn description((client, node): &HostedClient<'_>) -> String {
     let connection = match &client.connection {
         Some(MqttConnection { address, version, since_unix_ms, .. }) => {
             format!("{address}, MQTT {version}, since {}", forms::time(*since_unix_ms))
@@ -89,7 +90,7 @@ pub(super) fn description((client, node): &Found<'_>) -> String {
         ("in flight", crate::output::plural(client.in_flight, "message")),
         ("lost", crate::output::plural(client.lost, "message")),
     ];
-    visible::lines(lines.map(|(name, value)| format!("{name:<13}  {value}")))
+    escape::lines(lines.map(|(name, value)| format!("{name:<13}  {value}")))
 }
 
 #[cfg(test)]
@@ -102,14 +103,15 @@ mod tests {
         let mut lamp = MqttClient::new("lamp-7".into());
         lamp.connection = Some(MqttConnection::new("10.0.0.7:4711".parse().unwrap(), "3.1.1".into(), 1_000));
         (lamp.user, lamp.subscriptions, lamp.in_flight) = (Some("home".into()), 2, 1);
-        let mut away = MqttClient::new("a\u{1b}[2J".into());
-        (away.session_expiry_seconds, away.queued, away.queued_bytes, away.lost) = (3_600, 1_000, 65_536, 7);
+        let mut offline = MqttClient::new("a\u{1b}[2J".into());
+        (offline.session_expiry_seconds, offline.queued, offline.queued_bytes, offline.lost) =
+            (3_600, 1_000, 65_536, 7);
         let node = id("control-1");
-        let found = [(&lamp, &node), (&away, &node)];
+        let found = [(&lamp, &node), (&offline, &node)];
         let descriptions: Vec<String> = found.iter().map(description).collect();
-        let forms: Value = found.iter().map(form).collect();
+        let views: Value = found.iter().map(view).collect();
         insta::assert_snapshot!(format!(
-            "{}\n{}\n{forms:#}",
+            "{}\n{}\n{views:#}",
             table(&found).render(false),
             descriptions.join("\n")
         ));

@@ -35,7 +35,7 @@ pub(crate) struct Label {
 
 impl Label {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let (mut client, calls) = self.target.both().await?;
+        let (mut client, calls) = self.target.client_and_calls().await?;
         if self.reset {
             client.set_labels(self.node.clone(), None).await?;
             return forms::done(self.format.output, &json!({"node": self.node.as_str(), "reset": true}));

@@ -1,6 +1,6 @@
 //! `phalanx node`: inspects and manages individual nodes.
 
-mod ending;
+mod drain;
 mod label;
 
 use clap::{Args, Subcommand};
@@ -11,7 +11,9 @@ use phalanx_operator::{MissingNode, Node, NodeDetails, Part};
 use serde_json::json;
 
 use crate::exit::{Exit, Failure};
-use crate::output::{Format, FormatArguments, Table, json, print, print_json, print_table, room, visible};
+use crate::output::{
+    Format, FormatArguments, Table, escape, json, print, print_json, print_table, terminal_width,
+};
 use crate::target::Target;
 
 #[derive(Debug, Subcommand)]
@@ -41,14 +43,14 @@ pub(crate) enum Command {
     Label(label::Label),
     /// Make a worker accept tasks again
     #[command(after_help = "Example: phalanx node ready camera-7")]
-    Ready(Turn),
+    Ready(WorkerArguments),
     /// Make a worker refuse new tasks; running tasks continue
     #[command(after_help = "Example: phalanx node standby camera-7")]
-    Standby(Turn),
+    Standby(WorkerArguments),
     /// Stop a worker's tasks and make it refuse new ones
-    Stop(ending::Stop),
+    Stop(drain::Stop),
     /// Drain a worker: move its job instances and replicas elsewhere, and let other tasks finish
-    Drain(ending::Drain),
+    Drain(drain::Drain),
     /// Forget a missing worker that will not return
     Forget {
         /// Name of the worker
@@ -62,7 +64,7 @@ pub(crate) enum Command {
 
 /// The worker whose status `node ready` or `node standby` changes.
 #[derive(Debug, Args)]
-pub(crate) struct Turn {
+pub(crate) struct WorkerArguments {
     /// Name of the worker
     node: NodeId,
     #[command(flatten)]
@@ -71,7 +73,7 @@ pub(crate) struct Turn {
     format: FormatArguments,
 }
 
-impl Turn {
+impl WorkerArguments {
     async fn run(self, takes_tasks: bool) -> Result<(), Failure> {
         let worker = self.target.calls().await?.worker(&self.node);
         let status = if takes_tasks { worker.take_tasks().await? } else { worker.standby().await? };
@@ -95,12 +97,12 @@ impl Command {
                 };
                 match format.output {
                     Format::Json => print_json(&json::details(&details, missing.as_ref())),
-                    Format::Table => print(&description(&details, missing.as_ref(), room())),
+                    Format::Table => print(&description(&details, missing.as_ref(), terminal_width())),
                 }
             }
             Self::Label(label) => label.run().await,
-            Self::Ready(turn) => turn.run(true).await,
-            Self::Standby(turn) => turn.run(false).await,
+            Self::Ready(arguments) => arguments.run(true).await,
+            Self::Standby(arguments) => arguments.run(false).await,
             Self::Stop(stop) => stop.run().await,
             Self::Drain(drain) => drain.run().await,
             Self::Forget { node, target, format } => {
@@ -121,31 +123,31 @@ async fn list(target: &Target, format: Format) -> Result<(), Failure> {
     };
     let missing = client.missing().await?.unwrap_or_default();
     let rows = rows(&nodes, &members, &missing);
-    rows.values().filter_map(json::Known::earlier_control).for_each(earlier);
+    rows.values().filter_map(json::Known::earlier_control).for_each(warn_outdated);
     match format {
         Format::Json => {
             let all: Vec<_> = rows.values().map(|known| json::node(*known)).collect();
-            let silent: Vec<&str> = nodes.silent.iter().map(NodeId::as_str).collect();
-            print_json(&json!({"nodes": all, "silent": silent}))?;
+            let unreachable: Vec<&str> = nodes.silent.iter().map(NodeId::as_str).collect();
+            print_json(&json!({"nodes": all, "silent": unreachable}))?;
         }
         Format::Table => print_table(&table(&rows))?,
     }
     if nodes.silent.is_empty() {
         return Ok(());
     }
-    let silent: Vec<&str> = nodes.silent.iter().map(NodeId::as_str).collect();
+    let unreachable: Vec<&str> = nodes.silent.iter().map(NodeId::as_str).collect();
     Err(Failure::new(
         Exit::Failed,
         format!(
             "these control nodes did not respond, so their workers are not listed: {}",
-            silent.join(", ")
+            unreachable.join(", ")
         ),
     ))
 }
 
 /// Warns that a control node is too old to report its missing workers.
-pub(super) fn earlier(node: &NodeId) {
-    say!("phalanx: {node} runs an older version that does not report missing workers");
+pub(super) fn warn_outdated(node: &NodeId) {
+    errln!("phalanx: {node} runs an older version that does not report missing workers");
 }
 
 fn table(rows: &Rows<'_>) -> Table {
@@ -155,22 +157,24 @@ fn table(rows: &Rows<'_>) -> Table {
     let has_drains = rows.values().any(|known| known.worker.and_then(drain).is_some());
     columns.extend(has_drains.then_some("DRAIN"));
     let kept: &[&str] = if has_drains { &["NODE", "STATUS", "DRAIN"] } else { &["NODE", "STATUS"] };
-    let mut table = Table::new(&columns).keeps(kept);
+    let mut table = Table::new(&columns).key_columns(kept);
     for (name, known) in rows {
-        let of_worker = |say: fn(&Node) -> String| known.worker.map(say);
-        let of_missing = |say: fn(&MissingNode) -> String| known.missing.map(say);
+        let worker_cell = |format: fn(&Node) -> String| known.worker.map(format);
+        let missing_cell = |format: fn(&MissingNode) -> String| known.missing.map(format);
         let mut row = vec![
             name.to_string(),
             json::role(known.member).to_owned(),
             known.state().unwrap_or_default(),
-            of_worker(|worker| worker.owner.to_string()).unwrap_or_default(),
-            of_worker(|worker| worker.tasks.to_string()).or(of_missing(tasks_then)).unwrap_or_default(),
-            of_worker(|worker| crate::output::short_labels(&worker.labels))
-                .or(of_missing(|missing| crate::output::short_labels(&missing.labels)))
+            worker_cell(|worker| worker.owner.to_string()).unwrap_or_default(),
+            worker_cell(|worker| worker.tasks.to_string())
+                .or(missing_cell(last_task_count))
+                .unwrap_or_default(),
+            worker_cell(|worker| crate::output::short_labels(&worker.labels))
+                .or(missing_cell(|missing| crate::output::short_labels(&missing.labels)))
                 .unwrap_or_default(),
         ];
         if has_missing {
-            row.push(of_missing(|missing| json::time(missing.since_unix_ms)).unwrap_or_default());
+            row.push(missing_cell(|missing| json::time(missing.since_unix_ms)).unwrap_or_default());
         }
         if has_drains {
             row.push(known.worker.and_then(drain).unwrap_or_default().to_owned());
@@ -191,75 +195,76 @@ fn drain(worker: &Node) -> Option<&'static str> {
 }
 
 /// Formats the number of tasks that a missing worker had when it was last seen, in parentheses.
-pub(super) fn tasks_then(missing: &MissingNode) -> String {
+pub(super) fn last_task_count(missing: &MissingNode) -> String {
     missing.tasks.map_or_else(|| "(?)".to_owned(), |tasks| format!("({tasks})"))
 }
 
 /// Formats the usage metrics that a worker reports.
 fn usage(usage: &Usage) -> String {
     let Usage { memory_percent, cpu_percent, load_percent, disk_percent } = usage;
-    let parts =
+    let metrics =
         [("memory", memory_percent), ("cpu", cpu_percent), ("load", load_percent), ("disk", disk_percent)];
-    let known = parts.iter().filter_map(|(name, percent)| Some(format!("{name} {} %", (**percent)?)));
+    let known = metrics.iter().filter_map(|(name, percent)| Some(format!("{name} {} %", (**percent)?)));
     known.collect::<Vec<_>>().join(", ")
 }
 
-fn description(details: &NodeDetails, missing: Option<&MissingNode>, room: Option<usize>) -> String {
+fn description(details: &NodeDetails, missing: Option<&MissingNode>, width: Option<usize>) -> String {
     let mut lines = vec![format!("node      {}", details.node)];
-    let mut say = |name: &str, value: String| lines.push(format!("{name:<10}{value}"));
-    say("role", json::role(details.member.as_ref()).to_owned());
+    let mut field = |name: &str, value: String| lines.push(format!("{name:<10}{value}"));
+    field("role", json::role(details.member.as_ref()).to_owned());
     if let Some(worker) = &details.worker {
-        say("boot", worker.generation.to_string());
-        say("status", json::word(worker.status));
-        say("owner", format!("{} (fence {})", worker.owner, worker.fence));
-        say("labels", crate::output::short_labels(&worker.labels));
-        say("classes", worker.classes.join(" "));
-        say("usage", usage(&worker.usage));
+        field("boot", worker.generation.to_string());
+        field("status", json::word(worker.status));
+        field("owner", format!("{} (fence {})", worker.owner, worker.fence));
+        field("labels", crate::output::short_labels(&worker.labels));
+        field("classes", worker.classes.join(" "));
+        field("usage", usage(&worker.usage));
     }
     match (details.lost, missing) {
         (_, Some(missing)) => {
             let (status, since) = (json::word(NodeStatus::NotConnected), json::time(missing.since_unix_ms));
-            say("status", format!("{status} since {since}"));
-            say("boot", missing.generation.to_string());
-            say("was on", format!("{} (fence {})", missing.owner, missing.fence));
-            say("labels", crate::output::short_labels(&missing.labels));
-            say("classes", missing.classes.join(" "));
+            field("status", format!("{status} since {since}"));
+            field("boot", missing.generation.to_string());
+            field("was on", format!("{} (fence {})", missing.owner, missing.fence));
+            field("labels", crate::output::short_labels(&missing.labels));
+            field("classes", missing.classes.join(" "));
             let tasks =
                 missing.tasks.map_or_else(|| "an unknown number".to_owned(), |tasks| tasks.to_string());
-            say("tasks", format!("{tasks} when last seen"));
+            field("tasks", format!("{tasks} when last seen"));
         }
         // The worker announced that it was stopping, so it is not lost.
-        (Some(NodeStatus::Stopped), None) => say("status", json::word(NodeStatus::Stopped)),
-        (Some(lost), None) => say("status", format!("{} (lost)", json::word(lost))),
+        (Some(NodeStatus::Stopped), None) => field("status", json::word(NodeStatus::Stopped)),
+        (Some(lost), None) => field("status", format!("{} (lost)", json::word(lost))),
         (None, None) => {}
     }
     if let Some(member) = &details.member {
         let state = member.state.map_or("unknown", |state| state.as_str());
-        say("control", format!("{state}, {}", member.liveness.as_str()));
-        say("weight", member.weight.to_string());
-        say("zone", member.zone.clone());
+        field("control", format!("{state}, {}", member.liveness.as_str()));
+        field("weight", member.weight.to_string());
+        field("zone", member.zone.clone());
         let addresses: Vec<String> = member.addresses.iter().map(ToString::to_string).collect();
-        say("addresses", addresses.join(" "));
+        field("addresses", addresses.join(" "));
     }
     if let Some(version) = &details.version {
-        say("version", version.clone());
+        field("version", version.clone());
     }
     if let Some(error) = &details.error {
-        say("error", error.clone());
+        field("error", error.clone());
     }
-    let mut text = visible::lines(lines.iter().map(|line| line.trim_end()));
+    let mut text = escape::lines(lines.iter().map(|line| line.trim_end()));
     if !details.tasks.is_empty() {
-        let mut tasks = Table::new(&["TASK", "CLASS"]).keeps(&["TASK"]);
+        let mut tasks = Table::new(&["TASK", "CLASS"]).key_columns(&["TASK"]);
         details.tasks.iter().for_each(|task| tasks.row([task.task.clone(), task.class.clone()]));
-        text.push_str(&format!("\n{}", tasks.render_in(room, false)));
+        text.push_str(&format!("\n{}", tasks.render_in(width, false)));
     }
     if let Some(missing) = missing.filter(|missing| !missing.running.is_empty()) {
-        let mut tasks = Table::new(&["LAST KNOWN TASK", "CLASS", "JOB"]).keeps(&["LAST KNOWN TASK", "JOB"]);
+        let mut tasks =
+            Table::new(&["LAST KNOWN TASK", "CLASS", "JOB"]).key_columns(&["LAST KNOWN TASK", "JOB"]);
         for task in &missing.running {
             let instance = task.instance.as_ref().map(crate::output::attempt_name).unwrap_or_default();
             tasks.row([task.task.clone().unwrap_or_default(), task.class.clone(), instance]);
         }
-        text.push_str(&format!("\n{}", tasks.render_in(room, false)));
+        text.push_str(&format!("\n{}", tasks.render_in(width, false)));
     }
     text
 }
@@ -272,14 +277,14 @@ mod tests {
     use crate::output::samples;
 
     #[test]
-    fn nodes_are_listed_once_each() {
+    fn each_node_is_listed_once() {
         let (nodes, member) =
             (samples::nodes(), [samples::member("control-1"), samples::member("control-2")]);
         insta::assert_snapshot!(table(&rows(&nodes, &member, &[])).render(false));
     }
 
     #[test]
-    fn a_missing_worker_stays_in_the_list_until_it_is_back() {
+    fn missing_worker_is_listed_until_it_returns() {
         let (nodes, member) = (samples::nodes(), [samples::member("control-2")]);
         let missing = ["control-2", "worker-0", "worker-1"].map(samples::missing);
         let rows = rows(&nodes, &member, &missing);
@@ -295,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn a_control_node_of_an_earlier_version_is_known_by_its_classes() {
+    fn older_control_node_is_detected_by_its_classes() {
         let (mut nodes, member) = (samples::nodes(), [samples::member("control-1")]);
         let earlier = |nodes: &Nodes| {
             let rows = rows(nodes, &member, &[]);
@@ -323,17 +328,17 @@ mod tests {
         assert!(!description(&stopped, None, None).contains("lost"));
         assert_eq!(json::details(&stopped, None)["state"], "stopped");
         let shown = [40, 60, 80, 120]
-            .map(|room| description(&details(NodeStatus::NotConnected), Some(&missing), Some(room)));
+            .map(|width| description(&details(NodeStatus::NotConnected), Some(&missing), Some(width)));
         insta::assert_snapshot!(shown.join("\n"));
     }
 
     #[test]
-    fn the_json_forms_are_stable() {
+    fn json_output_is_stable() {
         let member = samples::member("control-2");
-        let forms = vec![
+        let views = vec![
             json::details(&samples::details(), None),
             json::node(json::Known { member: Some(&member), ..json::Known::default() }),
         ];
-        insta::assert_snapshot!(format!("{:#}", serde_json::Value::from(forms)));
+        insta::assert_snapshot!(format!("{:#}", serde_json::Value::from(views)));
     }
 }

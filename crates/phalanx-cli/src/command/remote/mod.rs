@@ -14,7 +14,7 @@ use phalanx_drivers::process::{Chunk, Gap, Stream};
 
 #[cfg(feature = "process")]
 pub(crate) use phalanx_operator::forms::signal_number;
-pub(crate) use signals::{Interruptible, Interrupts, ended_by_user, given_up, pass_on};
+pub(crate) use signals::{Interruptible, Interrupts, abandon, forward_signals, interrupted};
 pub(crate) use writer::{Why, Writer};
 
 use crate::exit::{Exit, Failure};
@@ -27,29 +27,29 @@ const FAILED: u8 = 255;
 pub(crate) const PAGE_WAIT: Duration = Duration::from_secs(10);
 
 /// Interval between checks of whether a program or container has started.
-pub(crate) const START_PAUSE: Duration = Duration::from_millis(10);
+pub(crate) const START_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How long requests for output are retried during a reconnect or a failover.
-const PATIENCE: Duration = Duration::from_secs(30);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns a handle to the same worker for reading output. Requests are not retried on a restarted worker,
 /// because the output is lost with the worker's process.
 pub(crate) fn reader(worker: &WorkerHandle) -> WorkerHandle {
-    worker.clone().with(CallOptions { patience: PATIENCE, ..CallOptions::default() })
+    worker.clone().with(CallOptions { patience: RETRY_TIMEOUT, ..CallOptions::default() })
 }
 
 /// The retry timeout of a command that then reports the outage and waits with [`wait_for_worker`].
 #[cfg(feature = "process")]
-const SHORT_PATIENCE: Duration = Duration::from_secs(2);
+const SHORT_RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Interval between checks of whether an unreachable worker is back.
 #[cfg(feature = "process")]
-const AWAY_PAUSE: Duration = Duration::from_secs(1);
+const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns a handle to the same worker for reading output that survives a restart of the worker.
 #[cfg(feature = "process")]
-pub(crate) fn lasting_reader(worker: &WorkerHandle) -> WorkerHandle {
-    let options = CallOptions { idempotent: true, patience: SHORT_PATIENCE, ..CallOptions::default() };
+pub(crate) fn persistent_reader(worker: &WorkerHandle) -> WorkerHandle {
+    let options = CallOptions { idempotent: true, patience: SHORT_RETRY_TIMEOUT, ..CallOptions::default() };
     worker.clone().with(options)
 }
 
@@ -58,18 +58,18 @@ pub(crate) fn lasting_reader(worker: &WorkerHandle) -> WorkerHandle {
 /// # Errors
 /// Returns `failure`, the original error, if the worker does not respond within the retry timeout.
 #[cfg(feature = "process")]
-pub(crate) async fn comes_back(worker: &WorkerHandle, failure: Failure) -> Result<(), Failure> {
-    say!("phalanx: waiting up to {} s for {}: {failure}", PATIENCE.as_secs(), worker.id());
-    let asking = async {
+pub(crate) async fn wait_for_worker(worker: &WorkerHandle, failure: Failure) -> Result<(), Failure> {
+    errln!("phalanx: waiting up to {} s for {}: {failure}", RETRY_TIMEOUT.as_secs(), worker.id());
+    let polling = async {
         while worker.info().await.is_err() {
-            tokio::time::sleep(AWAY_PAUSE).await;
+            tokio::time::sleep(RECONNECT_INTERVAL).await;
         }
     };
-    tokio::time::timeout(PATIENCE, asking).await.map_err(|_| failure)
+    tokio::time::timeout(RETRY_TIMEOUT, polling).await.map_err(|_| failure)
 }
 
 /// Returns the result that makes the CLI exit with a remote program's exit code.
-pub(crate) fn end_with(code: u8) -> Result<(), Failure> {
+pub(crate) fn exit_with(code: u8) -> Result<(), Failure> {
     match code {
         0 => Ok(()),
         code => Err(Failure::new(Exit::Program(code), "")),
@@ -78,8 +78,8 @@ pub(crate) fn end_with(code: u8) -> Result<(), Failure> {
 
 /// Sets a failure's exit code to 255, to distinguish it from the remote program's exit codes. A failure that
 /// already carries such a code is unchanged.
-pub(crate) fn of_this_program(failure: Failure) -> Failure {
-    if failure.is_of_program() { failure } else { failure.with(Exit::Program(FAILED)) }
+pub(crate) fn into_cli_failure(failure: Failure) -> Failure {
+    if failure.is_program_exit() { failure } else { failure.with_exit(Exit::Program(FAILED)) }
 }
 
 /// Parses an environment variable given as `NAME=VALUE`.
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn variables_need_a_name() {
+    fn environment_variable_requires_a_name() {
         assert_eq!(variable("A=b=c"), Ok(("A".to_owned(), "b=c".to_owned())));
         assert_eq!(variable("A="), Ok(("A".to_owned(), String::new())));
         assert!(variable("A").is_err() && variable("=b").is_err());

@@ -8,13 +8,13 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::timeout;
 
 use crate::exit::{Exit, Failure};
-use crate::ignored::is_ignored;
+use crate::ignored_signals::is_ignored;
 
 /// The exit code after an interrupt: 128 plus the number of SIGINT, as in shells.
-const ENDED_BY_USER: u8 = 130;
+const INTERRUPTED: u8 = 130;
 
 /// Timeout for killing the remote program when the CLI exits.
-const END_TIMEOUT: Duration = Duration::from_secs(5);
+const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Timeout for delivering a forwarded signal.
 const SIGNAL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -27,17 +27,18 @@ impl Interrupts {
     pub(crate) fn listen() -> Result<Self, Failure> {
         let kinds =
             [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::quit(), SignalKind::hangup()];
-        let heard = kinds.into_iter().filter(|kind| !is_ignored(*kind));
+        let handled = kinds.into_iter().filter(|kind| !is_ignored(*kind));
         let listen = |kind| signal(kind).map(|signal| (kind, signal)).map_err(Failure::failed);
-        heard.map(listen).collect::<Result<_, _>>().map(Self)
+        handled.map(listen).collect::<Result<_, _>>().map(Self)
     }
 
     /// Waits for the next signal and returns its number. Cancellation safe.
     pub(crate) async fn next(&mut self) -> i32 {
         poll_fn(|cx| {
-            let mut heard = self.0.iter_mut();
-            let come = heard.find_map(|(kind, signal)| signal.poll_recv(cx).is_ready().then_some(*kind));
-            come.map_or(Poll::Pending, |kind| Poll::Ready(kind.as_raw_value()))
+            let mut handlers = self.0.iter_mut();
+            let received =
+                handlers.find_map(|(kind, signal)| signal.poll_recv(cx).is_ready().then_some(*kind));
+            received.map_or(Poll::Pending, |kind| Poll::Ready(kind.as_raw_value()))
         })
         .await
     }
@@ -49,32 +50,32 @@ pub(crate) trait Interruptible {
     fn interrupt(&self, signal: i32) -> impl Future<Output = bool>;
 
     /// Kills the program or container, and returns whether its worker acknowledged that.
-    fn end(&self) -> impl Future<Output = bool>;
+    fn force_stop(&self) -> impl Future<Output = bool>;
 }
 
 /// Forwards the first signal to the program. A second signal kills the program, and returns the failure with
 /// which the CLI exits.
-pub(crate) async fn pass_on(program: &impl Interruptible, interrupts: &mut Interrupts) -> Failure {
-    let mut was_asked = false;
+pub(crate) async fn forward_signals(program: &impl Interruptible, interrupts: &mut Interrupts) -> Failure {
+    let mut was_signalled = false;
     loop {
         let signal = interrupts.next().await;
-        if std::mem::replace(&mut was_asked, true) {
+        if std::mem::replace(&mut was_signalled, true) {
             // If the kill is not acknowledged either, warn that the program may still be running.
-            return match timeout(END_TIMEOUT, program.end()).await {
-                Ok(true) => ended_by_user("the program was killed"),
-                _ => ended_by_user("the worker is not responding: the program may still be running"),
+            return match timeout(KILL_TIMEOUT, program.force_stop()).await {
+                Ok(true) => interrupted("the program was killed"),
+                _ => interrupted("the worker is not responding: the program may still be running"),
             };
         }
         let sending = timeout(SIGNAL_TIMEOUT, program.interrupt(signal));
         tokio::select! {
             biased;
             sent = sending => if sent != Ok(true) {
-                say!("phalanx: cannot deliver the signal; send it again to kill the program");
+                errln!("phalanx: cannot deliver the signal; send it again to kill the program");
             },
             // A second signal must not wait for a response to the first that may never come.
             _ = interrupts.next() => {
-                let _ = timeout(END_TIMEOUT, program.end()).await;
-                return ended_by_user("sent a request to kill the program");
+                let _ = timeout(KILL_TIMEOUT, program.force_stop()).await;
+                return interrupted("sent a request to kill the program");
             }
         }
     }
@@ -83,18 +84,18 @@ pub(crate) async fn pass_on(program: &impl Interruptible, interrupts: &mut Inter
 /// Returns the error for losing track of an attached program. Appends `hint`, unless the failure already
 /// carries the program's exit code. If the CLI's output pipe was closed, kills the program, as SIGPIPE would
 /// kill a local one.
-pub(crate) async fn given_up(program: &impl Interruptible, failure: Failure, and_now: &str) -> Failure {
-    if failure.is_unread() {
-        let _ = timeout(END_TIMEOUT, program.end()).await;
+pub(crate) async fn abandon(program: &impl Interruptible, failure: Failure, hint: &str) -> Failure {
+    if failure.is_broken_pipe() {
+        let _ = timeout(KILL_TIMEOUT, program.force_stop()).await;
         return failure;
     }
-    if failure.is_of_program() {
+    if failure.is_program_exit() {
         return failure;
     }
-    Failure::failed(format!("{failure}; {and_now}"))
+    Failure::failed(format!("{failure}; {hint}"))
 }
 
 /// Returns the failure with which the CLI exits when the user interrupts it.
-pub(crate) fn ended_by_user(words: &str) -> Failure {
-    Failure::new(Exit::Program(ENDED_BY_USER), words)
+pub(crate) fn interrupted(message: &str) -> Failure {
+    Failure::new(Exit::Program(INTERRUPTED), message)
 }

@@ -38,7 +38,7 @@ impl Writer {
     /// # Errors
     /// Returns a failure that states how many bytes are missing.
     #[cfg(feature = "process")]
-    pub(crate) fn check_whole(&self) -> Result<(), Failure> {
+    pub(crate) fn check_complete(&self) -> Result<(), Failure> {
         match self.missing {
             0 => Ok(()),
             missing => Err(Failure::failed(format!(
@@ -49,12 +49,12 @@ impl Writer {
     }
 
     /// Reports a gap in the log.
-    pub(crate) fn gap(&mut self, gap: Gap, why: &Why) -> Result<(), Failure> {
+    pub(crate) fn gap(&mut self, gap: Gap, reason: &Why) -> Result<(), Failure> {
         self.missing += gap.to.saturating_sub(gap.from);
         match self.format {
-            Format::Json => write_line(&self.raw, &gap_form(gap, why)),
+            Format::Json => write_line(&self.raw, &gap_form(gap, reason)),
             Format::Table => {
-                say!("phalanx: {}", gap_words(gap, why, self.has_begun));
+                errln!("phalanx: {}", describe_gap(gap, reason, self.has_begun));
                 Ok(())
             }
         }
@@ -94,8 +94,8 @@ fn write(format: Format, raw: &Mutex<RawOutput>, chunk: &Chunk) -> Result<(), Fa
     }
 }
 
-fn write_line(raw: &Mutex<RawOutput>, form: &Value) -> Result<(), Failure> {
-    checked(locked(raw).write_out(json_line(form).as_bytes()))
+fn write_line(raw: &Mutex<RawOutput>, view: &Value) -> Result<(), Failure> {
+    checked(locked(raw).write_out(json_line(view).as_bytes()))
 }
 
 fn locked(raw: &Mutex<RawOutput>) -> MutexGuard<'_, RawOutput> {
@@ -106,16 +106,16 @@ fn locked(raw: &Mutex<RawOutput>) -> MutexGuard<'_, RawOutput> {
 /// does not get SIGPIPE.
 fn checked(written: io::Result<()>) -> Result<(), Failure> {
     match written {
-        Err(error) if error.kind() == ErrorKind::BrokenPipe => Err(Failure::new(Exit::Unread, "")),
+        Err(error) if error.kind() == ErrorKind::BrokenPipe => Err(Failure::new(Exit::BrokenPipe, "")),
         written => Ok(written?),
     }
 }
 
 /// Describes a gap in a log. `has_begun` is whether any output before the gap was read.
-fn gap_words(gap: Gap, why: &Why, has_begun: bool) -> String {
+fn describe_gap(gap: Gap, reason: &Why, has_begun: bool) -> String {
     let Gap { from, to } = gap;
     let bytes = to.saturating_sub(from);
-    match why {
+    match reason {
         Why::Dropped if has_begun => format!(
             "bytes {from} to {to} are no longer in the log: {bytes} bytes were written faster than they \
              were read"
@@ -143,33 +143,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_json_forms_are_stable() {
+    fn json_output_is_stable() {
         let chunk = |bytes: &'static [u8]| Chunk {
             offset: 7,
             stream: Stream::Stderr,
             bytes: Bytes::from_static(bytes),
         };
-        let forms = [
+        let views = [
             gap_form(Gap { from: 0, to: 7 }, &Why::Dropped),
             chunk_form(&chunk(b"a line\n")),
             chunk_form(&chunk(b"\xff\x00")),
             exit_form(Some(3), None),
             exit_form(None, Some(15)),
         ];
-        insta::assert_snapshot!(forms.map(|form| form.to_string()).join("\n"));
+        insta::assert_snapshot!(views.map(|view| view.to_string()).join("\n"));
     }
 
     #[test]
-    fn a_gap_is_told_with_its_length_and_its_reason() {
-        let words = |why, has_begun| gap_words(Gap { from: 3, to: 10 }, &why, has_begun);
+    fn gap_message_includes_length_and_reason() {
+        let message = |reason, has_begun| describe_gap(Gap { from: 3, to: 10 }, &reason, has_begun);
         assert_eq!(
-            words(Why::Dropped, false),
+            message(Why::Dropped, false),
             "bytes 3 to 10 are no longer in the log: 7 bytes were dropped in favor of newer output"
         );
-        assert!(words(Why::Dropped, true).ends_with("7 bytes were written faster than they were read"));
+        assert!(message(Why::Dropped, true).ends_with("7 bytes were written faster than they were read"));
         #[cfg(feature = "process")]
         assert!(
-            words(Why::Disk("full".into()), true)
+            message(Why::Disk("full".into()), true)
                 .ends_with("the worker could not write 7 bytes to disk (full)")
         );
     }

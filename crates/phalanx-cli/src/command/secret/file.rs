@@ -23,7 +23,7 @@ impl SecretsFile {
     pub(super) fn open(path: PathBuf) -> Result<Self, Failure> {
         let text = SecretText::from_file(&path)?;
         if let Some(warning) = &text.warning {
-            say!("phalanx: {warning}");
+            errln!("phalanx: {warning}");
         }
         Ok(Self { secrets: text.secrets()?, path })
     }
@@ -37,38 +37,38 @@ impl SecretsFile {
     }
 
     /// Atomically replaces the file's contents with `secrets`, preserving its owner and mode.
-    pub(super) fn replace(&self, by: &Secrets) -> Result<(), Failure> {
-        replace(&self.path, by).map_err(|error| {
+    pub(super) fn replace(&self, secrets: &Secrets) -> Result<(), Failure> {
+        replace(&self.path, secrets).map_err(|error| {
             Failure::failed(format!("cannot replace {}: {error}; the file is unchanged", self.path.display()))
         })
     }
 }
 
-fn replace(path: &Path, by: &Secrets) -> io::Result<()> {
+fn replace(path: &Path, secrets: &Secrets) -> io::Result<()> {
     // Resolve symbolic links, so that the target is replaced and not the link.
     let path = fs::canonicalize(path)?;
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let beside = Beside(path.with_file_name(format!(".{name}.{}", std::process::id())));
+    let temporary = TemporaryFile(path.with_file_name(format!(".{name}.{}", std::process::id())));
     let former = fs::metadata(&path)?;
-    let mut file = create(&beside.0)?;
+    let mut file = create(&temporary.0)?;
     let present = file.metadata()?;
     if (present.uid(), present.gid()) != (former.uid(), former.gid()) {
         fchown(&file, Some(former.uid()), Some(former.gid()))?;
     }
     file.set_permissions(former.permissions())?;
-    file.write_all(Zeroizing::new(by.expose() + "\n").as_bytes())?;
+    file.write_all(Zeroizing::new(secrets.expose() + "\n").as_bytes())?;
     file.sync_all()?;
-    fs::rename(&beside.0, &path)?;
+    fs::rename(&temporary.0, &path)?;
     // Sync the directory, so that the rename survives a power failure. Errors are ignored: the file is
     // already in place, and some file systems do not support this.
-    let _ = path.parent().map(|folder| File::open(folder)?.sync_all());
+    let _ = path.parent().map(|directory| File::open(directory)?.sync_all());
     Ok(())
 }
 
 /// The path of a temporary file, which is deleted on drop unless it has been renamed into place.
-struct Beside(PathBuf);
+struct TemporaryFile(PathBuf);
 
-impl Drop for Beside {
+impl Drop for TemporaryFile {
     fn drop(&mut self) {
         // This fails harmlessly if the file has been renamed.
         let _ = fs::remove_file(&self.0);

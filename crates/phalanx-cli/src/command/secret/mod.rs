@@ -53,7 +53,7 @@ fn generate(worker: Option<PathBuf>) -> Result<(), Failure> {
                 SecretText::from_file(&from)?
             };
             if let Some(warning) = &text.warning {
-                say!("phalanx: {warning}");
+                errln!("phalanx: {warning}");
             }
             text.secrets()?.worker_credentials().expose()
         }

@@ -6,8 +6,8 @@ use clap::Args;
 use phalanx::{NodeId, TaskDetails};
 
 use crate::exit::{Exit, Failure};
-use crate::output::ending::{Ending, command_line};
-use crate::output::{Format, FormatArguments, json as forms, print, print_json, visible};
+use crate::output::task::{Ending, command_line};
+use crate::output::{Format, FormatArguments, escape, json as forms, print, print_json};
 use crate::target::Target;
 use phalanx_operator::forms::{TaskName, find, more, shown, state, task as form};
 
@@ -24,7 +24,7 @@ pub(crate) struct Describe {
 
 impl Describe {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let (mut client, calls) = self.target.both().await?;
+        let (mut client, calls) = self.target.client_and_calls().await?;
         let (node, task) = find(&mut client, &calls, &self.task).await?;
         let worker = calls.worker(&node);
         let details = worker.task_details(&task).await?;
@@ -34,20 +34,20 @@ impl Describe {
                 format!("{node} has no task {}, or no longer has a record of it", self.task),
             )
         })?;
-        let (program, ending) = more(&worker, &details).await;
+        let (program, exit_status) = more(&worker, &details).await;
         match self.format.output {
-            Format::Json => print_json(&form(&node, &details, &program, ending.as_ref())),
-            Format::Table => print(&text(&node, &details, &program, ending.as_ref())),
+            Format::Json => print_json(&form(&node, &details, &program, exit_status.as_ref())),
+            Format::Table => print(&text(&node, &details, &program, exit_status.as_ref())),
         }
     }
 }
 
-fn text(node: &NodeId, details: &TaskDetails, program: &[String], ending: Option<&Ending>) -> String {
+fn text(node: &NodeId, details: &TaskDetails, program: &[String], exit_status: Option<&Ending>) -> String {
     let seconds = |ms: u64| humantime::format_duration(Duration::from_secs(ms / 1_000)).to_string();
     let mut lines = vec![
         format!("task      {}", shown(node, &details.task)),
         format!("class     {}", forms::class(&details.class)),
-        format!("state     {}", state(details, ending)),
+        format!("state     {}", state(details, exit_status)),
         format!("run time  {}", seconds(details.running_ms)),
     ];
     if !program.is_empty() {
@@ -56,8 +56,8 @@ fn text(node: &NodeId, details: &TaskDetails, program: &[String], ending: Option
     if let Some(instance) = &details.instance {
         lines.push(format!("instance  {}", crate::output::attempt_name(instance)));
     }
-    if let Some(ending) = ending {
-        lines.push(format!("result    {}", ending.words));
+    if let Some(exit_status) = exit_status {
+        lines.push(format!("result    {}", exit_status.words));
     }
     if let Some(ago) = details.ended_ms_ago {
         lines.push(format!("ended     {} ago", seconds(ago)));
@@ -66,7 +66,7 @@ fn text(node: &NodeId, details: &TaskDetails, program: &[String], ending: Option
         lines.push(String::new());
         lines.extend(details.log.iter().cloned());
     }
-    visible::lines(lines)
+    escape::lines(lines)
 }
 
 #[cfg(test)]
@@ -92,11 +92,11 @@ mod tests {
         let node = id("worker-1");
         let program = ["transcode", "a b"].map(str::to_owned);
         let ended = details.end.as_ref().unwrap();
-        let ending: Ending = TaskEnding::new(ended, Some(ProgramExit::Signal(9)), None).into();
+        let exit_status: Ending = TaskEnding::new(ended, Some(ProgramExit::Signal(9)), None).into();
         insta::assert_snapshot!(format!(
             "{}\n{:#}",
-            text(&node, &details, &program, Some(&ending)),
-            form(&node, &details, &program, Some(&ending))
+            text(&node, &details, &program, Some(&exit_status)),
+            form(&node, &details, &program, Some(&exit_status))
         ));
         // No program is shown if the task has none, or its worker does not know it.
         assert!(!text(&node, &details, &[], None).contains("program"));

@@ -4,10 +4,10 @@ use clap::Args;
 use phalanx_operator::forms::{Waits, Workers, class_of, explanation as form, ordered, place, reasons};
 use phalanx_placement::{Class, Explanation};
 
-use super::super::choosing::Choosing;
-use super::near::Near;
+use super::super::placement::PlacementArguments;
+use super::locality::Locality;
 use crate::exit::{Exit, Failure};
-use crate::output::{Format, FormatArguments, Table, print, print_json, print_table, visible};
+use crate::output::{Format, FormatArguments, Table, escape, print, print_json, print_table};
 use crate::target::Target;
 
 #[derive(Debug, Args)]
@@ -17,7 +17,7 @@ pub(crate) struct Explain {
     #[arg(long, value_name = "NAME/VERSION", default_value = "process/1", value_parser = class_of)]
     class: Class,
     #[command(flatten)]
-    choosing: Choosing,
+    placement: PlacementArguments,
     #[command(flatten)]
     target: Target,
     #[command(flatten)]
@@ -26,20 +26,20 @@ pub(crate) struct Explain {
 
 impl Explain {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let (mut client, calls) = self.target.both().await?;
+        let (mut client, calls) = self.target.client_and_calls().await?;
         let mut workers = Workers::new(client.nodes().await?);
-        if let Some(object) = self.choosing.object() {
-            match Near::look(&calls, object).await {
+        if let Some(object) = self.placement.object() {
+            match Locality::locate(&calls, object).await {
                 Ok(near) => workers = near.label(workers),
                 // Report the error and continue: every worker is then shown as lacking the object.
-                Err(error) => say!("phalanx: {error}"),
+                Err(error) => errln!("phalanx: {error}"),
             }
         }
         let class = format!("{}/{}", self.class.name, self.class.version);
         let jobs = client.jobs().await?;
         let waits = reasons(&mut client, jobs.iter().filter(|job| job.class == class)).await?;
-        let requirements = self.choosing.requirements(Some(self.class))?;
-        let preferences = self.choosing.preferences()?;
+        let requirements = self.placement.requirements(Some(self.class))?;
+        let preferences = self.placement.preferences()?;
         let explanation = workers.explain(&requirements, &preferences);
         match self.format.output {
             Format::Json => print_json(&form(&explanation, &waits))?,
@@ -49,7 +49,7 @@ impl Explain {
             }
         }
         for node in workers.silent() {
-            say!("phalanx: {node} did not respond, so its workers are not listed");
+            errln!("phalanx: {node} did not respond, so its workers are not listed");
         }
         match explanation.decision {
             Ok(_) => Ok(()),
@@ -59,7 +59,8 @@ impl Explain {
 }
 
 fn table(explanation: &Explanation<'_>) -> Table {
-    let mut table = Table::new(&["RANK", "NODE", "VERDICT"]).keeps(&["NODE"]).reads(&["VERDICT"]);
+    let mut table =
+        Table::new(&["RANK", "NODE", "VERDICT"]).key_columns(&["NODE"]).reason_columns(&["VERDICT"]);
     for (node, verdict) in ordered(explanation) {
         let place = place(explanation, node).map(|place| place.to_string()).unwrap_or_default();
         table.row([place, node.to_string(), verdict.to_string()]);
@@ -70,7 +71,7 @@ fn table(explanation: &Explanation<'_>) -> Table {
 /// Lists the waiting jobs of the class with their reasons, because whatever blocks them would also block a
 /// new task.
 fn waiting(waits: &Waits) -> String {
-    visible::lines(waits.iter().map(|(job, why)| format!("job {job} is waiting: {why}")))
+    escape::lines(waits.iter().map(|(job, reason)| format!("job {job} is waiting: {reason}")))
 }
 
 #[cfg(test)]
@@ -81,7 +82,7 @@ mod tests {
     use crate::output::samples;
 
     #[test]
-    fn every_worker_has_its_reasons() {
+    fn every_worker_is_listed_with_its_verdict() {
         let mut nodes = samples::nodes();
         nodes.nodes[1].status = NodeStatus::Ready;
         nodes.nodes[0].labels = "spot".parse().unwrap();

@@ -6,7 +6,7 @@ use clap::Args;
 use phalanx::NodeId;
 
 use crate::exit::Failure;
-use crate::output::ending::{program_in_line, words_in_line};
+use crate::output::task::{exit_status_cell, program_cell};
 use crate::output::{Format, FormatArguments, Table, json as forms, print_json, print_table};
 use crate::target::Target;
 use phalanx_operator::forms::{Listed, Row, Which, list, shown, tasks as form};
@@ -28,16 +28,16 @@ pub(crate) struct List {
 
 impl List {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let (mut client, calls) = self.target.both().await?;
+        let (mut client, calls) = self.target.client_and_calls().await?;
         let which = if self.all { Which::All } else { Which::Running };
         let listed = list(&mut client, &calls, self.node.as_ref(), which).await?;
         match self.format.output {
             Format::Json => print_json(&form(&listed))?,
             Format::Table => print_table(&table(&listed, self.all))?,
         }
-        let [(first, why), rest @ ..] = &listed.silent[..] else { return Ok(()) };
+        let [(first, reason), rest @ ..] = &listed.silent[..] else { return Ok(()) };
         Err(Failure::failed(format!(
-            "the list is incomplete: {} did not respond; {first}: {why}",
+            "the list is incomplete: {} did not respond; {first}: {reason}",
             crate::output::plural(rest.len() + 1, "node")
         )))
     }
@@ -48,15 +48,16 @@ fn table(listed: &Listed, all: bool) -> Table {
         true => Table::new(&["TASK", "CLASS", "STATE", "INSTANCE", "ENDED", "PROGRAM", "RESULT"]),
         false => Table::new(&["TASK", "CLASS", "STATE", "INSTANCE", "PROGRAM"]),
     };
-    let mut table = table.keeps(&["TASK", "STATE", "INSTANCE"]).reads(&["RESULT", "PROGRAM"]);
+    let mut table = table.key_columns(&["TASK", "STATE", "INSTANCE"]).reason_columns(&["RESULT", "PROGRAM"]);
     for (worker, row) in &listed.tasks {
         let [name, class] = [shown(worker, &row.task), forms::class(&row.class)];
         let [state, instance] = [
             row.state.to_owned(),
             row.instance.as_ref().map(crate::output::attempt_name).unwrap_or_default(),
         ];
-        let program = program_in_line(&row.program);
-        let end = row.ended.as_ref().map(|(ending, _)| words_in_line(ending)).unwrap_or_default();
+        let program = program_cell(&row.program);
+        let end =
+            row.ended.as_ref().map(|(exit_status, _)| exit_status_cell(exit_status)).unwrap_or_default();
         match all {
             true => table.row([name, class, state, instance, ago(row), program, end]),
             false => table.row([name, class, state, instance, program]),
@@ -79,7 +80,7 @@ mod tests {
     use crate::output::samples::{id, task_id};
 
     #[test]
-    fn tasks_are_listed_with_their_ends() {
+    fn tasks_are_listed_with_their_exit_status() {
         let class = || ClassId { name: "process".into(), version: 1 };
         let running =
             TaskInfo { task: task_id(7), class: class(), instance: None, state: TaskState::Running };

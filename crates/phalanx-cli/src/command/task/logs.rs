@@ -2,8 +2,8 @@
 
 use clap::Args;
 
-use super::super::program::{Reached, pump, tell_end};
-use super::super::remote::{Writer, comes_back, lasting_reader};
+use super::super::program::{LogEnd, pump, write_exit};
+use super::super::remote::{Writer, persistent_reader, wait_for_worker};
 use crate::exit::Failure;
 use crate::output::{FormatArguments, RawArguments};
 use crate::target::Target;
@@ -33,33 +33,35 @@ pub(crate) struct Logs {
 
 impl Logs {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let (mut client, calls) = self.target.both().await?;
+        let (mut client, calls) = self.target.client_and_calls().await?;
         let (node, task) = find(&mut client, &calls, &self.task).await?;
         let mut writer = Writer::new(self.format.output, self.raw.raw);
-        let (reader, mut from) = (lasting_reader(&calls.worker(&node)), self.since);
+        let (reader, mut from) = (persistent_reader(&calls.worker(&node)), self.since);
         let reached = loop {
             match pump(&reader, &task, &mut from, self.follow, &mut writer).await {
                 // A kept program continues while its worker restarts, and its log is readable again
                 // afterwards.
                 Err(failure) if self.follow && failure.is_unreachable() => {
-                    comes_back(&reader, failure).await?
+                    wait_for_worker(&reader, failure).await?
                 }
                 reached => break reached?,
             }
         };
         writer.finish()?;
         match reached {
-            Reached::Ended(exit) => {
-                tell_end(&mut writer, exit)?;
-                say!("phalanx: the program ended with {exit}");
+            LogEnd::Ended(exit) => {
+                write_exit(&mut writer, exit)?;
+                errln!("phalanx: the program ended with {exit}");
                 Ok(())
             }
-            Reached::Goes => Ok(()),
+            LogEnd::Running => Ok(()),
             // The worker may know the exit status even if the log lacks it, for example because the disk was
             // full.
-            Reached::Lost => {
+            LogEnd::Lost => {
                 match reader.task_note(&task).await.unwrap_or_default().and_then(|note| note.ending) {
-                    Some(ending) => Err(Failure::failed(format!("the task's log is incomplete: {ending}"))),
+                    Some(exit_status) => {
+                        Err(Failure::failed(format!("the task's log is incomplete: {exit_status}")))
+                    }
                     None => Err(Failure::failed(
                         "the task's log is incomplete and its exit status is unknown: the worker's disk \
                          was full, its machine failed, or the program's supervisor process was killed",

@@ -3,14 +3,14 @@
 mod describe;
 mod explain;
 mod list;
+mod locality;
 #[cfg(feature = "process")]
 mod logs;
-mod near;
 #[cfg(feature = "process")]
 mod program;
 #[cfg(feature = "process")]
 mod run;
-pub(crate) mod tell;
+pub(crate) mod stop;
 
 use clap::Subcommand;
 
@@ -23,9 +23,9 @@ pub(crate) enum Command {
     /// Show the details of a task
     Describe(describe::Describe),
     /// Stop a task, and kill it after a grace period
-    Stop(tell::Stop),
+    Stop(stop::Stop),
     /// Kill a task immediately
-    Kill(tell::Kill),
+    Kill(stop::Kill),
     /// Run a program on a worker as a task
     #[cfg(feature = "process")]
     Run(Box<run::Run>),

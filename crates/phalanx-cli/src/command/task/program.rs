@@ -6,16 +6,16 @@ use phalanx::{NodeId, TaskId};
 use phalanx_drivers::process::{Process, Program, WRITE_BYTES_MAX};
 use phalanx_operator::Calls;
 
-use super::super::program::{feed, write};
+use super::super::program::{forward_stdin, write};
 use super::super::remote::signal_number;
-use super::tell::Told;
+use super::stop::TaskArguments;
 use crate::exit::Failure;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example: phalanx task signal camera-7/control-1@18c2a#7 HUP")]
 pub(crate) struct Signal {
     #[command(flatten)]
-    told: Told,
+    task: TaskArguments,
     /// Signal name or number; it is sent to the program's whole process group
     #[arg(value_parser = signal_number)]
     signal: i32,
@@ -26,7 +26,7 @@ pub(crate) struct Signal {
 Example: phalanx task write camera-7/control-1@18c2a#7 'reload'")]
 pub(crate) struct Write {
     #[command(flatten)]
-    told: Told,
+    task: TaskArguments,
     /// Text to write, followed by a newline, or - to forward standard input unchanged
     text: Option<String>,
     /// Close the program's standard input, after writing the text if there is any
@@ -42,18 +42,18 @@ async fn program(calls: &Calls, node: &NodeId, task: &TaskId) -> Result<Program,
 
 impl Signal {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let (calls, node, task) = self.told.find().await?;
+        let (calls, node, task) = self.task.find().await?;
         program(&calls, &node, &task).await?.signal(self.signal).await?;
-        self.told.done(&node, &task)
+        self.task.done(&node, &task)
     }
 }
 
 impl Write {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let (calls, node, task) = self.told.find().await?;
+        let (calls, node, task) = self.task.find().await?;
         let program = program(&calls, &node, &task).await?;
         match self.text.as_deref() {
-            Some("-") => feed(&program, self.close).await?,
+            Some("-") => forward_stdin(&program, self.close).await?,
             Some(text) => {
                 let line = Bytes::from(format!("{text}\n"));
                 for start in (0..line.len()).step_by(WRITE_BYTES_MAX) {
@@ -66,6 +66,6 @@ impl Write {
             }
             None => program.close_stdin().await?,
         }
-        self.told.done(&node, &task)
+        self.task.done(&node, &task)
     }
 }

@@ -8,10 +8,10 @@ use phalanx::JobClass;
 use phalanx_drivers::process::Process;
 use serde_json::json;
 
-use super::super::choosing::Choosing;
-use super::super::program::{Surroundings, attend, begin, end_like, tell_end};
+use super::super::placement::PlacementArguments;
+use super::super::program::{ProgramOptions, propagate_exit, start, stream_until_exit, write_exit};
 use super::super::remote::Writer;
-use super::near::Near;
+use super::locality::Locality;
 use crate::exit::Failure;
 use crate::output::{Format, FormatArguments, print, print_json_line};
 use crate::target::Target;
@@ -42,9 +42,9 @@ pub(crate) struct Run {
     #[arg(long)]
     keep: bool,
     #[command(flatten)]
-    surroundings: Surroundings,
+    options: ProgramOptions,
     #[command(flatten)]
-    choosing: Choosing,
+    placement: PlacementArguments,
     #[command(flatten)]
     target: Target,
     #[command(flatten)]
@@ -53,19 +53,19 @@ pub(crate) struct Run {
 
 impl Run {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let (mut client, calls) = self.target.both().await?;
-        let near = match self.choosing.object() {
-            Some(object) => Some(Near::look(&calls, object).await?),
+        let (mut client, calls) = self.target.client_and_calls().await?;
+        let near = match self.placement.object() {
+            Some(object) => Some(Locality::locate(&calls, object).await?),
             None => None,
         };
         let nodes = match self.node {
             Some(node) => vec![node],
             None => {
                 let class = Class { name: Process::NAME.to_owned(), version: Process::VERSION };
-                let requirements = self.choosing.requirements(Some(class))?;
+                let requirements = self.placement.requirements(Some(class))?;
                 let workers = Workers::new(client.nodes().await?);
                 let workers = near.iter().fold(workers, |workers, near| near.label(workers));
-                workers.ranked(&requirements, &self.choosing.preferences()?)?
+                workers.ranked(&requirements, &self.placement.preferences()?)?
             }
         };
         let worker = match near {
@@ -73,22 +73,22 @@ impl Run {
             None => calls.worker(&nodes[0]),
         };
         let node = worker.id().clone();
-        let mut what = self.surroundings.run(self.command);
-        what.stdin_open = self.stdin;
-        what = if self.keep { what.keep() } else { what };
-        let program = begin(&worker, what).await?;
+        let mut request = self.options.into_run(self.command);
+        request.stdin_open = self.stdin;
+        request = if self.keep { request.keep() } else { request };
+        let program = start(&worker, request).await?;
         let name = shown(&node, program.task().id());
         match (self.format.output, self.follow) {
             (Format::Json, _) => print_json_line(&json!({"task": name, "node": node.as_str()}))?,
             (Format::Table, false) => print(&format!("{name}\n"))?,
-            (Format::Table, true) => say!("phalanx: {name}"),
+            (Format::Table, true) => errln!("phalanx: {name}"),
         }
         if !self.follow {
             return Ok(());
         }
         let mut writer = Writer::new(self.format.output, true);
-        let exit = attend(&worker, &program, &mut writer).await?;
-        tell_end(&mut writer, exit)?;
-        end_like(exit)
+        let exit = stream_until_exit(&worker, &program, &mut writer).await?;
+        write_exit(&mut writer, exit)?;
+        propagate_exit(exit)
     }
 }

@@ -27,26 +27,26 @@ pub(super) struct List {
 impl List {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let controls = Controls::connect(&self.target).await?;
-        let answers = controls.ask(async |calls, node| calls.topics_of(node).await).await?;
+        let responses = controls.query(async |calls, node| calls.topics_of(node).await).await?;
         match self.format.output {
-            Format::Json => print_json(&form(&answers.told, &answers.silent))?,
+            Format::Json => print_json(&form(&responses.received, &responses.unreachable))?,
             Format::Table => {
-                let filters = filters(&answers.told);
+                let filters = filters(&responses.received);
                 if !filters.is_empty() {
                     print_table(&subscribers(&filters))?;
                     crate::output::print("\n")?;
                 }
-                print_table(&figures(&answers.told))?;
+                print_table(&counters(&responses.received))?;
             }
         }
-        answers.end()
+        responses.check_complete()
     }
 }
 
-type Told = [(NodeId, NodeTopics)];
+type TopicsByNode = [(NodeId, NodeTopics)];
 
 fn subscribers(filters: &Filters<'_>) -> Table {
-    let mut table = Table::new(&["FILTER", "SUBSCRIBERS", "NODES"]).keeps(&["FILTER"]);
+    let mut table = Table::new(&["FILTER", "SUBSCRIBERS", "NODES"]).key_columns(&["FILTER"]);
     for (filter, nodes) in filters {
         let count: u64 = nodes.iter().map(|(_, count)| count).sum();
         let nodes: Vec<&str> = nodes.iter().map(|(node, _)| node.as_str()).collect();
@@ -55,18 +55,18 @@ fn subscribers(filters: &Filters<'_>) -> Table {
     table
 }
 
-fn figures(told: &Told) -> Table {
-    let mut table =
-        Table::new(&["NODE", "RETAINED", "SIZE", "PUBLISHED", "RECEIVED", "LOST"]).keeps(&["NODE", "LOST"]);
-    for (node, topics) in told {
-        let figure = |name: &str| topics.figures.get(name).copied().unwrap_or_default();
+fn counters(by_node: &TopicsByNode) -> Table {
+    let mut table = Table::new(&["NODE", "RETAINED", "SIZE", "PUBLISHED", "RECEIVED", "LOST"])
+        .key_columns(&["NODE", "LOST"]);
+    for (node, topics) in by_node {
+        let counter = |name: &str| topics.figures.get(name).copied().unwrap_or_default();
         table.row([
             node.to_string(),
-            figure("retained").to_string(),
-            Size(figure("retained_bytes")).to_string(),
-            figure("published").to_string(),
-            figure("received").to_string(),
-            (figure("lost") + figure("missed")).to_string(),
+            counter("retained").to_string(),
+            Size(counter("retained_bytes")).to_string(),
+            counter("published").to_string(),
+            counter("received").to_string(),
+            (counter("lost") + counter("missed")).to_string(),
         ]);
     }
     table
@@ -90,13 +90,13 @@ mod tests {
             topics.figures = figures.map(|(name, figure)| (name.to_owned(), figure)).into();
             (id(name), topics)
         };
-        let told = vec![
+        let by_node = vec![
             node("control-1", &[("plant/+/heat", 2), ("#", 1)]),
             node("control-2", &[("plant/+/heat", 1)]),
         ];
-        let (subscribers, figures) = (subscribers(&filters(&told)), figures(&told));
+        let (subscribers, figures) = (subscribers(&filters(&by_node)), counters(&by_node));
         let tables = subscribers.render(false) + "\n" + &figures.render(false);
-        insta::assert_snapshot!(format!("{tables}\n{:#}", form(&told, &[id("control-3")])));
+        insta::assert_snapshot!(format!("{tables}\n{:#}", form(&by_node, &[id("control-3")])));
         insta::assert_snapshot!(subscribers.at_widths() + &figures.at_widths());
     }
 }

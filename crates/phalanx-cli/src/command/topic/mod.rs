@@ -1,10 +1,10 @@
 //! `phalanx topic`: publishes and subscribes to topics, and lists their subscribers and rules.
 
 mod list;
+mod message;
 mod publish;
 mod retained;
 mod rules;
-mod shown;
 mod subscribe;
 
 use clap::{Args, Subcommand};

@@ -7,8 +7,8 @@ use phalanx_operator::{Publication, REQUEST_BYTES_MAX};
 use phalanx_topics::{Qos, TopicName};
 use serde_json::json;
 
-use super::super::controls::answered;
-use crate::command::input::bytes_of;
+use super::super::controls::topics_response;
+use crate::command::input::read_payload;
 use crate::exit::Failure;
 use crate::output::{FormatArguments, json};
 use crate::size::Size;
@@ -56,16 +56,14 @@ fn qos(text: &str) -> Result<Qos, &'static str> {
 
 impl Publish {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let instead = "publish it from an application or an MQTT client instead";
-        let payload = bytes_of(self.message, PAYLOAD_BYTES_MAX as u64)?
-            .map_err(|words| Failure::usage(format!("{words} for a message: {instead}")))?;
+        let hint = "publish it from an application or an MQTT client instead";
+        let payload = read_payload(self.message, PAYLOAD_BYTES_MAX as u64)?
+            .map_err(|message| Failure::usage(format!("{message} for a message: {hint}")))?;
         if payload.len() > PAYLOAD_BYTES_MAX {
-            let (given, most) = (Size(payload.len() as u64), Size(PAYLOAD_BYTES_MAX as u64));
-            return Err(Failure::usage(format!(
-                "the message is {given}, but the limit is {most}: {instead}"
-            )));
+            let (given, limit) = (Size(payload.len() as u64), Size(PAYLOAD_BYTES_MAX as u64));
+            return Err(Failure::usage(format!("the message is {given}, but the limit is {limit}: {hint}")));
         }
-        let form = json!({
+        let summary = json!({
             "topic": self.topic.as_str(),
             "payload_bytes": payload.len(),
             "retained": self.retain,
@@ -78,7 +76,7 @@ impl Publish {
         publication.expires_after_ms =
             self.expires.map(|time| u64::try_from(milliseconds(time)).unwrap_or(u64::MAX));
         let published = self.target.connect().await?.publish_on_topic(publication).await;
-        answered(&self.target, published).await?;
-        json::done(self.format.output, &form)
+        topics_response(&self.target, published).await?;
+        json::done(self.format.output, &summary)
     }
 }

@@ -3,8 +3,8 @@
 use clap::Args;
 use phalanx_topics::{Filter, TopicName};
 
-use super::super::controls::answered;
-use super::shown::print_message;
+use super::super::controls::topics_response;
+use super::message::print_message;
 use crate::exit::{Exit, Failure};
 use crate::output::{FormatArguments, RawArguments};
 use crate::target::Target;
@@ -32,7 +32,7 @@ impl Retained {
         let mut after: Option<TopicName> = None;
         loop {
             let page = client.retained(self.filter.clone(), after.clone()).await;
-            let page = answered(&self.target, page).await?;
+            let page = topics_response(&self.target, page).await?;
             let Some(last) = page.last() else { break };
             after = Some(last.topic.clone());
             for message in &page {

@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 use phalanx::{NodeId, TopicAction as Action, TopicRule as Rule, Who};
 use serde_json::{Value, json};
 
-use super::super::controls::answered;
+use super::super::controls::topics_response;
 use crate::exit::{Exit, Failure};
 use crate::output::{Format, FormatArguments, Table, json as forms, print_json, print_table};
 use crate::target::Target;
@@ -84,9 +84,9 @@ impl Rules {
 impl List {
     async fn run(self) -> Result<(), Failure> {
         let rules = self.target.connect().await?.topic_rules().await;
-        let rules = answered(&self.target, rules).await?;
+        let rules = topics_response(&self.target, rules).await?;
         match self.format.output {
-            Format::Json => print_json(&rules.iter().map(form).collect()),
+            Format::Json => print_json(&rules.iter().map(to_json).collect()),
             Format::Table => print_table(&table(&rules)),
         }
     }
@@ -94,7 +94,7 @@ impl List {
 
 impl Change {
     fn rule(&self) -> Result<Rule, Failure> {
-        let who = match (&self.client, &self.user, &self.worker) {
+        let subject = match (&self.client, &self.user, &self.worker) {
             (Some(id), ..) => Who::Client(id.clone()),
             (_, Some(name), _) => Who::User(name.clone()),
             (.., Some(worker)) => Who::Worker(worker.to_string()),
@@ -106,35 +106,35 @@ impl Change {
             (false, true) => Action::Subscribe,
             _ => Action::Both,
         };
-        Rule::new(who, action, &self.filter)
+        Rule::new(subject, action, &self.filter)
             .map_err(|error| Failure::usage(format!("invalid topic filter {:?}: {error}", self.filter)))
     }
 
     async fn allow(self) -> Result<(), Failure> {
         let rule = self.rule()?;
         let allowed = self.target.connect().await?.allow_topics(&rule).await;
-        answered(&self.target, allowed).await?;
+        topics_response(&self.target, allowed).await?;
         forms::done(self.format.output, &changed(&rule, "allowed"))
     }
 
     async fn revoke(self) -> Result<(), Failure> {
         let rule = self.rule()?;
         let revoked = self.target.connect().await?.revoke_topics(&rule).await;
-        if !answered(&self.target, revoked).await? {
-            let words = "no such rule: run `phalanx topic rules` to list the rules";
-            return Err(Failure::new(Exit::NotFound, words));
+        if !topics_response(&self.target, revoked).await? {
+            let message = "no such rule: run `phalanx topic rules` to list the rules";
+            return Err(Failure::new(Exit::NotFound, message));
         }
         forms::done(self.format.output, &changed(&rule, "revoked"))
     }
 }
 
 fn changed(rule: &Rule, how: &str) -> Value {
-    let mut changed = form(rule);
+    let mut changed = to_json(rule);
     forms::add(&mut changed, json!({how: true}));
     changed
 }
 
-fn form(rule: &Rule) -> Value {
+fn to_json(rule: &Rule) -> Value {
     let (client, user, worker) = match rule.who() {
         Who::Client(id) => (Some(id), None, None),
         Who::User(name) => (None, Some(name), None),
@@ -154,21 +154,21 @@ fn form(rule: &Rule) -> Value {
 
 fn table(rules: &[Rule]) -> Table {
     let mut table =
-        Table::new(&["SUBJECT", "PERMISSIONS", "TOPICS"]).keeps(&["SUBJECT", "TOPICS", "PERMISSIONS"]);
+        Table::new(&["SUBJECT", "PERMISSIONS", "TOPICS"]).key_columns(&["SUBJECT", "TOPICS", "PERMISSIONS"]);
     for rule in rules {
-        let who = match rule.who() {
+        let subject = match rule.who() {
             Who::Client(id) => format!("client {id}"),
             Who::User(name) => format!("user {name}"),
             Who::Worker(name) => format!("worker {name}"),
             Who::AnyWorker => "every worker".to_owned(),
             _ => "every client".to_owned(),
         };
-        let may = match rule.action() {
+        let permissions = match rule.action() {
             Action::Publish => "publish",
             Action::Subscribe => "subscribe",
             Action::Both => "publish, subscribe",
         };
-        table.row([who, may.to_owned(), rule.filter().to_owned()]);
+        table.row([subject, permissions.to_owned(), rule.filter().to_owned()]);
     }
     table
 }
@@ -190,7 +190,7 @@ mod tests {
         insta::assert_snapshot!(format!(
             "{}\n{:#}",
             table(&rules).render(false),
-            rules.iter().map(form).collect::<Value>()
+            rules.iter().map(to_json).collect::<Value>()
         ));
         insta::assert_snapshot!(table(&rules).at_widths());
     }

@@ -5,8 +5,8 @@ use std::num::NonZeroU64;
 use clap::Args;
 use phalanx_topics::Filter;
 
-use super::super::controls::answered;
-use super::shown::print_message;
+use super::super::controls::topics_response;
+use super::message::print_message;
 use crate::exit::{Exit, Failure};
 use crate::output::{FormatArguments, RawArguments};
 use crate::target::Target;
@@ -34,14 +34,14 @@ pub(super) struct Subscribe {
 impl Subscribe {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let subscribed = self.target.connect().await?.messages(self.filters).await;
-        let mut messages = answered(&self.target, subscribed).await?;
-        let mut left = self.limit.map(NonZeroU64::get);
-        while left != Some(0) {
+        let mut messages = topics_response(&self.target, subscribed).await?;
+        let mut remaining = self.limit.map(NonZeroU64::get);
+        while remaining != Some(0) {
             let Some(message) = messages.next().await? else {
                 return Err(Failure::new(Exit::Unreachable, "the node has shut down"));
             };
             print_message(&message, self.format.output, self.raw)?;
-            left = left.map(|left| left - 1);
+            remaining = remaining.map(|remaining| remaining - 1);
         }
         Ok(())
     }

@@ -23,7 +23,7 @@ pub(crate) struct Docker {
     pub(crate) processes_max: u32,
     pub(crate) networks: Vec<String>,
     pub(crate) ports: Option<Ports>,
-    pub(crate) folders: Vec<(PathBuf, Access)>,
+    pub(crate) directories: Vec<(PathBuf, Access)>,
     pub(crate) volumes: Vec<(String, Access)>,
     pub(crate) exec: bool,
     pub(crate) privileged: bool,
@@ -45,16 +45,16 @@ pub(crate) struct Ports {
 impl FromStr for Ports {
     type Err = &'static str;
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let wrong = "invalid port range: use IP:FIRST-LAST, such as 127.0.0.1:8000-8999";
-        let (address, ports) = text.rsplit_once(':').ok_or(wrong)?;
+        let invalid = "invalid port range: use IP:FIRST-LAST, such as 127.0.0.1:8000-8999";
+        let (address, ports) = text.rsplit_once(':').ok_or(invalid)?;
         let address = address.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(address);
         let (first, last) = ports.split_once('-').unwrap_or((ports, ports));
-        let port = |text: &str| text.parse::<u16>().ok().filter(|port| *port != 0).ok_or(wrong);
+        let port = |text: &str| text.parse::<u16>().ok().filter(|port| *port != 0).ok_or(invalid);
         let ports = port(first)?..=port(last)?;
         if ports.is_empty() {
-            return Err(wrong);
+            return Err(invalid);
         }
-        Ok(Self { address: address.parse().map_err(|_| wrong)?, ports })
+        Ok(Self { address: address.parse().map_err(|_| invalid)?, ports })
     }
 }
 
@@ -76,37 +76,37 @@ impl FromStr for Orphans {
 pub(super) fn read(reader: &mut Reader<'_>) -> Option<Docker> {
     let size = |reader: &mut Reader<'_>, name| reader.one::<Size>(name).map(|size| size.0);
     let docker = Docker {
-        socket: reader.must("drivers.docker.socket", AbsolutePath(PathBuf::new())).0,
+        socket: reader.one_or("drivers.docker.socket", AbsolutePath(PathBuf::new())).0,
         images: reader.all("drivers.docker.images"),
-        pull: reader.must("drivers.docker.pull", false),
+        pull: reader.one_or("drivers.docker.pull", false),
         archive_bytes_max: size(reader, "drivers.docker.archive-bytes-max"),
         memory_bytes_max: size(reader, "drivers.docker.memory-max"),
         cpu_percent_max: reader.one("drivers.docker.cpu-percent-max"),
-        processes_max: reader.must("drivers.docker.processes-max", 0),
+        processes_max: reader.one_or("drivers.docker.processes-max", 0),
         networks: reader.all("drivers.docker.networks"),
         ports: reader.one("drivers.docker.ports"),
-        folders: folders(reader),
+        directories: directories(reader),
         volumes: volumes(reader),
-        exec: reader.must("drivers.docker.exec", false),
-        privileged: reader.must("drivers.docker.privileged", false),
-        kept_max: reader.must("drivers.docker.kept-max", 0),
-        containers_max: reader.must("drivers.docker.containers-max", 0),
+        exec: reader.one_or("drivers.docker.exec", false),
+        privileged: reader.one_or("drivers.docker.privileged", false),
+        kept_max: reader.one_or("drivers.docker.kept-max", 0),
+        containers_max: reader.one_or("drivers.docker.containers-max", 0),
         log_bytes_max: size(reader, "drivers.docker.log-bytes-max").unwrap_or_default(),
         daemon_away_max: reader.duration("drivers.docker.daemon-away-max"),
-        reports_orphans: reader.must("drivers.docker.orphans", Orphans(false)).0,
+        reports_orphans: reader.one_or("drivers.docker.orphans", Orphans(false)).0,
     };
     if docker.images.is_empty() {
         return None;
     }
     // Without a fixed node name, the agent would not recognize its containers after a restart.
     if reader.layers.given("node").is_none() {
-        let words = "the Docker driver labels containers with the node's name: set node";
-        reader.mistake("drivers.docker.images", words.to_owned());
+        let message = "the Docker driver labels containers with the node's name: set node";
+        reader.add_error("drivers.docker.images", message.to_owned());
     }
     Some(docker)
 }
 
-fn folders(reader: &mut Reader<'_>) -> Vec<(PathBuf, Access)> {
+fn directories(reader: &mut Reader<'_>) -> Vec<(PathBuf, Access)> {
     let read = reader.all::<AbsolutePath>("drivers.docker.read").into_iter();
     let read = read.map(|path| (path.0, Access::Read)).collect::<Vec<_>>();
     let written = reader.all::<AbsolutePath>("drivers.docker.read-write").into_iter();

@@ -46,7 +46,7 @@ pub(crate) struct Drivers {
 /// Settings of the replica store for replicated object storage.
 #[derive(Debug)]
 pub(crate) struct Data {
-    pub(crate) folder: PathBuf,
+    pub(crate) directory: PathBuf,
     pub(crate) bytes_max: u64,
 }
 
@@ -101,20 +101,20 @@ pub(crate) struct Process {
 /// A directory for file transfers, and the name by which callers refer to it.
 struct Root {
     name: String,
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 impl FromStr for Root {
     type Err = &'static str;
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let (name, folder) =
+        let (name, directory) =
             text.split_once('=').ok_or("invalid root: use NAME=PATH, such as logs=/var/log/app")?;
         // The name is the first component in `NODE:NAME/PATH`, and follows the rules for node names.
         if NodeId::new(name).is_err() {
             return Err("invalid root name: use 1 to 64 of the characters a-z, A-Z, 0-9, '.', '_' and '-'");
         }
-        match Path::new(folder).is_absolute() {
-            true => Ok(Self { name: name.to_owned(), folder: folder.into() }),
+        match Path::new(directory).is_absolute() {
+            true => Ok(Self { name: name.to_owned(), directory: directory.into() }),
             false => Err("the directory of a root must be an absolute path"),
         }
     }
@@ -136,18 +136,18 @@ impl Drivers {
     /// whether the node has the cluster's secret.
     pub(crate) fn warnings(&self, holds_secret: bool) -> Vec<String> {
         let process = self.process.iter().flat_map(|process| process.warnings(holds_secret));
-        process.chain(self.kv.iter().filter_map(Kv::unreached)).collect()
+        process.chain(self.kv.iter().filter_map(Kv::warning)).collect()
     }
 
     /// Reads the settings of all drivers.
-    pub(super) fn read(reader: &mut Reader<'_>, data_folder: Option<&Path>) -> Self {
+    pub(super) fn read(reader: &mut Reader<'_>, data_dir: Option<&Path>) -> Self {
         let drivers = Self {
             data: data(reader),
             kv: kv(reader),
             files: files(reader),
-            process: process(reader, data_folder),
+            process: process(reader, data_dir),
             docker: docker::read(reader),
-            wasm: wasm::read(reader, data_folder),
+            wasm: wasm::read(reader, data_dir),
         };
         for (is_given, is_built, name) in [
             (drivers.kv.is_some(), cfg!(feature = "kv"), "kv"),
@@ -157,10 +157,10 @@ impl Drivers {
             (drivers.wasm.is_some(), cfg!(feature = "wasm"), "wasm"),
         ] {
             if is_given && !is_built {
-                let words = format!(
+                let message = format!(
                     "this build does not include the {name} driver: rebuild with `--features {name}`"
                 );
-                reader.mistake(&format!("drivers.{name}"), words);
+                reader.add_error(&format!("drivers.{name}"), message);
             }
         }
         drivers
@@ -179,8 +179,8 @@ impl Process {
                     .to_owned(),
             );
         }
-        let needless = self.environment_allowed.iter().filter(|variable| variable.is_needless());
-        warnings.extend(needless.map(|Variable(name)| {
+        let redundant = self.environment_allowed.iter().filter(|variable| variable.is_redundant());
+        warnings.extend(redundant.map(|Variable(name)| {
             format!(
                 "drivers.process.environment-allowed lists {name}, which callers can set anyway; the \
                  list does not block other environment variables"
@@ -189,12 +189,12 @@ impl Process {
         // Each running program may fill its log.
         let running = self.logs_bytes_max / self.log_bytes_max.max(1);
         if running < u64::from(self.programs_max) {
-            let (most, one) = (self.programs_max, Size(self.log_bytes_max));
-            let needed = Size(self.log_bytes_max.saturating_mul(most.into()));
+            let (limit, per_program) = (self.programs_max, Size(self.log_bytes_max));
+            let needed = Size(self.log_bytes_max.saturating_mul(limit.into()));
             warnings.push(format!(
-                "drivers.process.programs-max is {most}, but only {running} programs can run \
-                 concurrently, because each needs {one} of logs-bytes-max; raise that to {needed}, or \
-                 lower log-bytes-max"
+                "drivers.process.programs-max is {limit}, but only {running} programs can run \
+                 concurrently, because each needs {per_program} of logs-bytes-max; raise that to \
+                 {needed}, or lower log-bytes-max"
             ));
         }
         warnings
@@ -203,31 +203,31 @@ impl Process {
 
 impl Kv {
     /// Returns a warning if another limit makes `value-bytes-max` unreachable.
-    fn unreached(&self) -> Option<String> {
-        let most = VALUE_BYTES_MAX.min(self.bytes_max);
-        (self.value_bytes_max > most).then(|| {
-            let (given, most) = (Size(self.value_bytes_max), Size(most));
+    fn warning(&self) -> Option<String> {
+        let limit = VALUE_BYTES_MAX.min(self.bytes_max);
+        (self.value_bytes_max > limit).then(|| {
+            let (given, limit) = (Size(self.value_bytes_max), Size(limit));
             format!(
                 "drivers.kv.value-bytes-max is {given}, but other limits reject values larger than \
-                 {most}: lower it"
+                 {limit}: lower it"
             )
         })
     }
 }
 
 fn data(reader: &mut Reader<'_>) -> Option<Data> {
-    let folder = reader.one::<AbsolutePath>("drivers.data.folder").map(|path| path.0);
+    let directory = reader.one::<AbsolutePath>("drivers.data.folder").map(|path| path.0);
     let bytes_max = reader.one::<Size>("drivers.data.bytes-max").map(|size| size.0);
-    match (folder, bytes_max) {
-        (Some(folder), Some(bytes_max)) => Some(Data { folder, bytes_max }),
+    match (directory, bytes_max) {
+        (Some(directory), Some(bytes_max)) => Some(Data { directory, bytes_max }),
         (Some(_), None) => {
-            let words = "drivers.data.bytes-max is not set: specify how much disk space replicas may use, such \
+            let message = "drivers.data.bytes-max is not set: specify how much disk space replicas may use, such \
                  as 100GiB";
-            reader.mistake("drivers.data.bytes-max", words.to_owned());
+            reader.add_error("drivers.data.bytes-max", message.to_owned());
             None
         }
         (None, Some(_)) => {
-            reader.mistake(
+            reader.add_error(
                 "drivers.data.folder",
                 "drivers.data.bytes-max is set without drivers.data.folder".to_owned(),
             );
@@ -238,11 +238,11 @@ fn data(reader: &mut Reader<'_>) -> Option<Data> {
 }
 
 fn kv(reader: &mut Reader<'_>) -> Option<Kv> {
-    let enabled = reader.must("drivers.kv.enabled", false);
+    let enabled = reader.one_or("drivers.kv.enabled", false);
     let kv = Kv {
-        keys_max: reader.must("drivers.kv.keys-max", 0),
-        value_bytes_max: reader.must("drivers.kv.value-bytes-max", Size(0)).0,
-        bytes_max: reader.must("drivers.kv.bytes-max", Size(0)).0,
+        keys_max: reader.one_or("drivers.kv.keys-max", 0),
+        value_bytes_max: reader.one_or("drivers.kv.value-bytes-max", Size(0)).0,
+        bytes_max: reader.one_or("drivers.kv.bytes-max", Size(0)).0,
     };
     enabled.then_some(kv)
 }
@@ -254,22 +254,22 @@ fn files(reader: &mut Reader<'_>) -> Option<Files> {
         ("drivers.files.write", Access::Write),
         ("drivers.files.read-write", Access::ReadWrite),
     ] {
-        for Root { name, folder } in reader.all::<Root>(key) {
-            if roots.insert(name.clone(), (folder, access)).is_some() {
-                let words = format!("the root {name:?} is defined twice: rename one of them");
-                reader.mistake(key, words);
+        for Root { name, directory } in reader.all::<Root>(key) {
+            if roots.insert(name.clone(), (directory, access)).is_some() {
+                let message = format!("the root {name:?} is defined twice: rename one of them");
+                reader.add_error(key, message);
             }
         }
     }
     let files = Files {
         file_bytes_max: reader.one::<Size>("drivers.files.file-bytes-max").map(|size| size.0),
-        transfers_max: reader.must("drivers.files.transfers-max", 0),
+        transfers_max: reader.one_or("drivers.files.transfers-max", 0),
         roots,
     };
     (!files.roots.is_empty()).then_some(files)
 }
 
-fn process(reader: &mut Reader<'_>, data_folder: Option<&Path>) -> Option<Process> {
+fn process(reader: &mut Reader<'_>, data_dir: Option<&Path>) -> Option<Process> {
     let programs: Vec<String> = reader.all("drivers.process.programs");
     let roots = reader
         .all::<AbsolutePath>("drivers.process.roots")
@@ -277,10 +277,10 @@ fn process(reader: &mut Reader<'_>, data_folder: Option<&Path>) -> Option<Proces
         .map(|path| path.0)
         .collect::<Vec<_>>();
     let logs = reader.one::<PathBuf>("drivers.process.logs");
-    let logs = logs.or_else(|| Some(data_folder?.join("programs")));
+    let logs = logs.or_else(|| Some(data_dir?.join("programs")));
     let size = |reader: &mut Reader<'_>, name| reader.one::<Size>(name).map(|size| size.0);
     let process = Process {
-        programs_max: reader.must("drivers.process.programs-max", 0),
+        programs_max: reader.one_or("drivers.process.programs-max", 0),
         log_bytes_max: size(reader, "drivers.process.log-bytes-max").unwrap_or_default(),
         logs_bytes_max: size(reader, "drivers.process.logs-bytes-max").unwrap_or_default(),
         memory_bytes_max: size(reader, "drivers.process.memory-max"),
@@ -288,9 +288,9 @@ fn process(reader: &mut Reader<'_>, data_folder: Option<&Path>) -> Option<Proces
         cpu_percent_max: reader.one("drivers.process.cpu-percent-max"),
         cpu_seconds_max: reader.one("drivers.process.cpu-seconds-max"),
         open_files_max: reader.one("drivers.process.open-files-max"),
-        keeps: reader.must("drivers.process.keep", false),
+        keeps: reader.one_or("drivers.process.keep", false),
         user: reader.one("drivers.process.user"),
-        no_new_privileges: reader.must("drivers.process.no-new-privileges", false),
+        no_new_privileges: reader.one_or("drivers.process.no-new-privileges", false),
         environment_allowed: reader.all("drivers.process.environment-allowed"),
         cgroup: reader.one("drivers.process.cgroup"),
         logs: logs.clone().unwrap_or_default(),
@@ -300,7 +300,7 @@ fn process(reader: &mut Reader<'_>, data_folder: Option<&Path>) -> Option<Proces
     if process.programs.is_empty() {
         return None;
     }
-    let mut missing = |words: &str| reader.mistake("drivers.process.programs", words.to_owned());
+    let mut missing = |message: &str| reader.add_error("drivers.process.programs", message.to_owned());
     if process.roots.is_empty() {
         missing("programs need a working directory: set drivers.process.roots");
     }

@@ -17,9 +17,9 @@ const REFUSED: &[&str] = &[];
 impl Variable {
     /// Returns whether callers can set this variable anyway. An operator who lists it may wrongly believe
     /// that the list blocks all others.
-    pub(super) fn is_needless(&self) -> bool {
+    pub(super) fn is_redundant(&self) -> bool {
         let is_refused = |known: &&str| match known.strip_suffix('*') {
-            Some(begin) => self.0.starts_with(begin),
+            Some(prefix) => self.0.starts_with(prefix),
             None => self.0 == *known,
         };
         !REFUSED.iter().any(is_refused)
@@ -30,8 +30,8 @@ impl FromStr for Variable {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let is_odd = |letter: char| letter.is_whitespace() || "=,;:$\"'".contains(letter);
-        if text.is_empty() || text.contains(is_odd) {
+        let is_invalid = |character: char| character.is_whitespace() || "=,;:$\"'".contains(character);
+        if text.is_empty() || text.contains(is_invalid) {
             return Err(
                 "invalid environment variable name: list only names, such as [\"LD_PRELOAD\", \"LD_AUDIT\"]"
                     .to_owned(),
@@ -40,7 +40,7 @@ impl FromStr for Variable {
         let (variable, upper) = (Self(text.to_owned()), text.to_ascii_uppercase());
         match nearest(&upper, REFUSED.iter().copied()) {
             // Treat it as a typo if at most a quarter of the characters differ.
-            Some(meant) if variable.is_needless() && 4 * distance(&upper, meant) <= meant.len() => {
+            Some(meant) if variable.is_redundant() && 4 * distance(&upper, meant) <= meant.len() => {
                 Err(format!("did you mean {:?}?", meant.trim_end_matches('*')))
             }
             _ => Ok(variable),
@@ -53,13 +53,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_written_as_programs_know_them() {
+    fn names_are_validated_and_typos_get_a_suggestion() {
         for (text, expected) in
             [("LD_PRELOAD", false), ("BASH_FUNC_ls%%", false), ("HOME", true), ("PS1", true)]
         {
-            assert_eq!(text.parse::<Variable>().map(|name| name.is_needless()), Ok(expected), "{text}");
+            assert_eq!(text.parse::<Variable>().map(|name| name.is_redundant()), Ok(expected), "{text}");
         }
-        for (text, told) in [
+        for (text, hint) in [
             ("ld_preload", "\"LD_PRELOAD\""),
             ("LD_PRELOD", "\"LD_PRELOAD\""),
             ("LD_PRELOAD,LD_AUDIT", "list only names"),
@@ -67,7 +67,7 @@ mod tests {
             ("", "list only names"),
         ] {
             let refused = text.parse::<Variable>().unwrap_err();
-            assert!(refused.contains(told), "{text}: {refused}");
+            assert!(refused.contains(hint), "{text}: {refused}");
         }
     }
 }

@@ -14,7 +14,7 @@ pub(crate) struct Wasm {
     /// The trusted signers, each a name and a hexadecimal public key.
     pub(crate) signers: Vec<(String, String)>,
     /// The directory in which modules are stored. Without it, modules are lost when the agent exits.
-    pub(crate) folder: Option<PathBuf>,
+    pub(crate) directory: Option<PathBuf>,
     pub(crate) grants: Vec<Grant>,
     pub(crate) module_bytes_max: u64,
     pub(crate) modules_max: usize,
@@ -66,19 +66,19 @@ impl FromStr for Signer {
 }
 
 /// Reads the WebAssembly driver's settings. Returns `None` if no signer is configured.
-pub(super) fn read(reader: &mut Reader<'_>, data_folder: Option<&Path>) -> Option<Wasm> {
+pub(super) fn read(reader: &mut Reader<'_>, data_dir: Option<&Path>) -> Option<Wasm> {
     let signers = reader.all::<Signer>("drivers.wasm.signers");
-    let folder = reader.one::<PathBuf>("drivers.wasm.folder");
+    let directory = reader.one::<PathBuf>("drivers.wasm.folder");
     let wasm = Wasm {
-        folder: folder.or_else(|| Some(data_folder?.join("modules"))),
+        directory: directory.or_else(|| Some(data_dir?.join("modules"))),
         grants: reader.all("drivers.wasm.grants"),
-        module_bytes_max: reader.must("drivers.wasm.module-bytes-max", Size(0)).0,
-        modules_max: reader.must("drivers.wasm.modules-max", 0),
-        memory_bytes_max: reader.must("drivers.wasm.memory-max", Size(0)).0,
+        module_bytes_max: reader.one_or("drivers.wasm.module-bytes-max", Size(0)).0,
+        modules_max: reader.one_or("drivers.wasm.modules-max", 0),
+        memory_bytes_max: reader.one_or("drivers.wasm.memory-max", Size(0)).0,
         turn_time: reader.duration("drivers.wasm.turn-time"),
         task_time: reader.duration("drivers.wasm.task-time"),
-        calls_max: reader.must("drivers.wasm.calls-max", 0),
-        tasks_max: reader.must("drivers.wasm.tasks-max", 0),
+        calls_max: reader.one_or("drivers.wasm.calls-max", 0),
+        tasks_max: reader.one_or("drivers.wasm.tasks-max", 0),
         signers: signers.into_iter().map(|Signer(name, key)| (name, key)).collect(),
     };
     (!wasm.signers.is_empty()).then_some(wasm)

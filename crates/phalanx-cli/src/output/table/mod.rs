@@ -2,12 +2,12 @@
 
 mod fit;
 
-use super::visible;
-use fit::{GAP, Weight, fit};
+use super::escape;
+use fit::{GAP, Priority, fit};
 
 /// Maximum width to which a column is padded in an untruncated table. A longer cell shifts only the rest of
 /// its own row.
-const ALIGNED: usize = 64;
+const ALIGNED_WIDTH_MAX: usize = 64;
 
 const BOLD: &str = "\u{1b}[1m";
 const PLAIN: &str = "\u{1b}[0m";
@@ -15,42 +15,42 @@ const PLAIN: &str = "\u{1b}[0m";
 /// A text table with a header row.
 #[derive(Debug)]
 pub(crate) struct Table {
-    head: Vec<&'static str>,
-    weights: Vec<Weight>,
-    is_whole: bool,
+    header: Vec<&'static str>,
+    priorities: Vec<Priority>,
+    is_untruncated: bool,
     rows: Vec<Vec<String>>,
 }
 
 impl Table {
     /// Creates an empty table. On a narrow terminal, the rightmost columns are truncated or dropped first.
-    pub(crate) fn new(head: &[&'static str]) -> Self {
-        let weights = (0..head.len()).map(Weight::Other).collect();
-        Self { head: head.to_vec(), weights, is_whole: false, rows: Vec::new() }
+    pub(crate) fn new(header: &[&'static str]) -> Self {
+        let priorities = (0..header.len()).map(Priority::Other).collect();
+        Self { header: header.to_vec(), priorities, is_untruncated: false, rows: Vec::new() }
     }
 
     /// Marks key columns, most important first: the names that users copy into other commands, and states.
     /// They stay complete as long as any less important column is shown.
-    pub(crate) fn keeps(self, columns: &[&str]) -> Self {
-        self.weighs(columns, Weight::Kept)
+    pub(crate) fn key_columns(self, columns: &[&str]) -> Self {
+        self.prioritize(columns, Priority::Key)
     }
 
     /// Marks the columns that hold explanations, most important first. They take priority over all but the
     /// key columns, and may be truncated.
-    pub(crate) fn reads(self, columns: &[&str]) -> Self {
-        self.weighs(columns, Weight::Read)
+    pub(crate) fn reason_columns(self, columns: &[&str]) -> Self {
+        self.prioritize(columns, Priority::Reason)
     }
 
     /// Disables truncation, for a table whose columns are all needed. A narrow terminal wraps its rows
     /// instead.
-    pub(crate) fn stays_whole(self) -> Self {
-        Self { is_whole: true, ..self }
+    pub(crate) fn untruncated(self) -> Self {
+        Self { is_untruncated: true, ..self }
     }
 
-    fn weighs(mut self, columns: &[&str], weight: fn(usize) -> Weight) -> Self {
-        for (place, name) in columns.iter().enumerate() {
+    fn prioritize(mut self, columns: &[&str], priority: fn(usize) -> Priority) -> Self {
+        for (rank, name) in columns.iter().enumerate() {
             // An optional column may be absent from this table.
-            if let Some(at) = self.head.iter().position(|head| head == name) {
-                self.weights[at] = weight(place);
+            if let Some(at) = self.header.iter().position(|header| header == name) {
+                self.priorities[at] = priority(rank);
             }
         }
         self
@@ -59,7 +59,7 @@ impl Table {
     /// Adds a row. An empty cell is shown as a dash, so that scripts can split rows at whitespace.
     pub(crate) fn row(&mut self, cells: impl IntoIterator<Item = String>) {
         let shown =
-            |cell: String| if cell.is_empty() { "-".to_owned() } else { visible::line(&cell).into_owned() };
+            |cell: String| if cell.is_empty() { "-".to_owned() } else { escape::line(&cell).into_owned() };
         self.rows.push(cells.into_iter().map(shown).collect());
     }
 
@@ -72,68 +72,72 @@ impl Table {
     /// Renders the table at several terminal widths, each under a ruler of that width.
     #[cfg(test)]
     pub(crate) fn at_widths(&self) -> String {
-        let shown = |room: usize| format!("{room:-<room$}\n{}", self.render_in(Some(room), false));
+        let shown = |max_width: usize| {
+            format!("{max_width:-<max_width$}\n{}", self.render_in(Some(max_width), false))
+        };
         [40, 60, 80, 120].map(shown).concat()
     }
 
     /// Renders the table, with a bold header if `bold` is set. If it exceeds `max_width`, truncated cells end
     /// with `…`, and a final line names the omitted columns.
-    pub(crate) fn render_in(&self, room: Option<usize>, bold: bool) -> String {
+    pub(crate) fn render_in(&self, max_width: Option<usize>, bold: bool) -> String {
         let widths = self.widths();
-        let room = room.filter(|_| !self.is_whole);
-        let shown = match room {
-            Some(room) => fit(&self.weights.iter().copied().zip(widths).collect::<Vec<_>>(), room),
-            None => widths.into_iter().map(|width| width.min(ALIGNED)).collect(),
+        let max_width = max_width.filter(|_| !self.is_untruncated);
+        let shown = match max_width {
+            Some(max_width) => {
+                fit(&self.priorities.iter().copied().zip(widths).collect::<Vec<_>>(), max_width)
+            }
+            None => widths.into_iter().map(|width| width.min(ALIGNED_WIDTH_MAX)).collect(),
         };
         let line = |cells: &mut dyn Iterator<Item = &str>| {
             let mut line = String::new();
             for (cell, &width) in cells.zip(&shown).filter(|(_, width)| **width > 0) {
-                let cell = if room.is_some() { visible::cut(cell, width) } else { cell.into() };
+                let cell = if max_width.is_some() { escape::truncate(cell, width) } else { cell.into() };
                 line.push_str(&cell);
-                line.extend(std::iter::repeat_n(' ', width.saturating_sub(visible::width(&cell)) + GAP));
+                line.extend(std::iter::repeat_n(' ', width.saturating_sub(escape::width(&cell)) + GAP));
             }
             line.truncate(line.trim_end().len());
             line
         };
-        let head = line(&mut self.head.iter().copied());
-        let head = if bold { format!("{BOLD}{head}{PLAIN}") } else { head };
-        let mut text = head + "\n";
+        let header = line(&mut self.header.iter().copied());
+        let header = if bold { format!("{BOLD}{header}{PLAIN}") } else { header };
+        let mut text = header + "\n";
         for row in &self.rows {
             text.push_str(&line(&mut row.iter().map(String::as_str)));
             text.push('\n');
         }
-        let left_out = self.head.iter().zip(&shown).filter(|(_, width)| **width == 0);
-        text + &hint(left_out.map(|(name, _)| *name), room.unwrap_or(usize::MAX))
+        let omitted = self.header.iter().zip(&shown).filter(|(_, width)| **width == 0);
+        text + &hint(omitted.map(|(name, _)| *name), max_width.unwrap_or(usize::MAX))
     }
 
     /// Returns the untruncated width of each column.
     fn widths(&self) -> Vec<usize> {
-        let width = |(column, head): (usize, &&str)| {
-            let cells = self.rows.iter().filter_map(|row| row.get(column)).map(|cell| visible::width(cell));
-            cells.chain([visible::width(head)]).max().unwrap_or(0)
+        let width = |(column, header): (usize, &&str)| {
+            let cells = self.rows.iter().filter_map(|row| row.get(column)).map(|cell| escape::width(cell));
+            cells.chain([escape::width(header)]).max().unwrap_or(0)
         };
-        self.head.iter().enumerate().map(width).collect()
+        self.header.iter().enumerate().map(width).collect()
     }
 }
 
 /// Returns a note that names the omitted columns, wrapped to `max_width`.
-fn hint<'a>(left_out: impl Iterator<Item = &'a str>, room: usize) -> String {
-    let names: Vec<&str> = left_out.collect();
+fn hint<'a>(omitted: impl Iterator<Item = &'a str>, max_width: usize) -> String {
+    let names: Vec<&str> = omitted.collect();
     if names.is_empty() {
         return String::new();
     }
-    let words = format!("(a wider terminal also shows {})", names.join(", "));
+    let note = format!("(a wider terminal also shows {})", names.join(", "));
     let mut text = String::new();
-    let mut left = room;
-    for word in words.split(' ') {
-        let width = visible::width(word);
+    let mut remaining = max_width;
+    for word in note.split(' ') {
+        let width = escape::width(word);
         if !text.is_empty() {
-            let fits = left > width;
+            let fits = remaining > width;
             text.push(if fits { ' ' } else { '\n' });
-            left = if fits { left - 1 } else { room };
+            remaining = if fits { remaining - 1 } else { max_width };
         }
         text.push_str(word);
-        left = left.saturating_sub(width);
+        remaining = remaining.saturating_sub(width);
     }
     text + "\n"
 }
@@ -143,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_are_aligned_and_nothing_steers_the_terminal() {
+    fn columns_are_aligned_and_control_characters_are_escaped() {
         let mut table = Table::new(&["NODE", "ÆTHER"]);
         table.row(["a".to_owned(), String::new()]);
         table.row(["größer".to_owned(), "x\u{1b}[2J".to_owned()]);

@@ -15,19 +15,19 @@ pub(crate) struct Site {
 
 /// An HTTP response.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct Response {
     pub(crate) status: u16,
     pub(crate) head: String,
     pub(crate) body: String,
 }
 
-impl Answer {
+impl Response {
     pub(crate) fn json(&self) -> Value {
         serde_json::from_str(&self.body).unwrap_or_else(|error| panic!("{error}: {self:?}"))
     }
 
     /// Asserts that the response has this status, and returns its JSON body.
-    pub(crate) fn with(&self, status: u16) -> Value {
+    pub(crate) fn json_with(&self, status: u16) -> Value {
         assert_eq!(self.status, status, "{self:?}");
         self.json()
     }
@@ -40,7 +40,7 @@ impl Answer {
 
 impl Site {
     /// Parses the address and token from the URL that `phalanx ui` prints.
-    pub(crate) fn of_link(link: &str) -> Self {
+    pub(crate) fn from_link(link: &str) -> Self {
         let (address, token) = link.trim().strip_prefix("http://").unwrap().split_once("/#token=").unwrap();
         Self { address: address.to_owned(), token: token.to_owned() }
     }
@@ -71,7 +71,7 @@ impl Site {
         stream
     }
 
-    pub(crate) fn ask_with(&self, method: &str, path: &str, headers: &[&str], body: &str) -> Answer {
+    pub(crate) fn request(&self, method: &str, path: &str, headers: &[&str], body: &str) -> Response {
         let mut text = Vec::new();
         // A server that rejects a body closes the connection early. The read then fails, but the response has
         // arrived.
@@ -80,15 +80,15 @@ impl Site {
         let (head, body) =
             text.split_once("\r\n\r\n").unwrap_or_else(|| panic!("no HTTP response: {text:?}"));
         let status = head.split(' ').nth(1).and_then(|status| status.parse().ok()).unwrap();
-        Answer { status, head: head.to_owned(), body: body.to_owned() }
+        Response { status, head: head.to_owned(), body: body.to_owned() }
     }
 
-    pub(crate) fn get(&self, path: &str) -> Answer {
-        self.ask_with("GET", path, &[], "")
+    pub(crate) fn get(&self, path: &str) -> Response {
+        self.request("GET", path, &[], "")
     }
 
-    pub(crate) fn post(&self, path: &str) -> Answer {
-        self.ask_with("POST", path, &[], "")
+    pub(crate) fn post(&self, path: &str) -> Response {
+        self.request("POST", path, &[], "")
     }
 
     /// Opens a stream of server-sent events, and yields each event's name and JSON data.

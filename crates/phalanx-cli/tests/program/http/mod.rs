@@ -1,8 +1,8 @@
 //! Tests that the HTTP API returns the same results as the CLI, and serves only authorized clients.
 
 mod client;
-mod guards;
 mod objects;
+mod protection;
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -10,8 +10,8 @@ use std::process::Stdio;
 
 use serde_json::{Value, json};
 
-use crate::agents::{Place, Running, eventually};
-use crate::workers::{Cluster, at_control};
+use crate::agents::{Running, TestEnv, eventually};
+use crate::workers::{Cluster, via_control};
 use client::Site;
 
 /// A `phalanx ui` process, which is killed on drop.
@@ -21,22 +21,22 @@ struct Ui {
 }
 
 impl Ui {
-    fn start(place: &Place) -> Self {
-        let mut running = place.start(&at_control(&["ui", "--no-open"], &[]), Stdio::null());
+    fn start(env: &TestEnv) -> Self {
+        let mut running = env.start(&via_control(&["ui", "--no-open"], &[]), Stdio::null());
         let mut link = String::new();
         BufReader::new(running.child().stdout.take().unwrap()).read_line(&mut link).unwrap();
-        Self { site: Site::of_link(&link), _running: running }
+        Self { site: Site::from_link(&link), _running: running }
     }
 }
 
 /// Removes the JSON fields that change over time.
-fn steady(mut value: Value) -> Value {
+fn without_volatile(mut value: Value) -> Value {
     match &mut value {
         Value::Object(fields) => {
             ["usage", "running_ms", "ended_ms_ago", "fence"].iter().for_each(|key| drop(fields.remove(*key)));
-            fields.values_mut().for_each(|field| *field = steady(field.take()));
+            fields.values_mut().for_each(|field| *field = without_volatile(field.take()));
         }
-        Value::Array(items) => items.iter_mut().for_each(|item| *item = steady(item.take())),
+        Value::Array(items) => items.iter_mut().for_each(|item| *item = without_volatile(item.take())),
         _ => {}
     }
     value
@@ -46,14 +46,14 @@ const JOB: &str =
     "name = \"web\"\ncount = 1\nwhere = \"core\"\n[process]\nprogram = \"sleep\"\narguments = [\"600\"]\n";
 
 #[test]
-fn each_answer_is_what_the_command_prints() {
-    let place = Place::new();
-    let cluster = Cluster::start(&place);
-    let ui = Ui::start(&place);
+fn responses_match_the_cli_json_output() {
+    let env = TestEnv::new();
+    let cluster = Cluster::start(&env);
+    let ui = Ui::start(&env);
     let site = &ui.site;
-    let task = place.run(&at_control(&["task", "run", "worker-1"], &["sleep", "600"])).ends_with(0).out;
+    let task = env.run(&via_control(&["task", "run", "worker-1"], &["sleep", "600"])).exits_with(0).out;
     let task = task.trim();
-    let applied = site.ask_with("PUT", "v1/job", &[], JOB).with(200);
+    let applied = site.request("PUT", "v1/job", &[], JOB).json_with(200);
     assert_eq!((&applied["name"], &applied["version"]), (&"web".into(), &1.into()));
     eventually("the job is running", || {
         (site.get("v1/job?name=web").json()["status"] == "placed").then_some(())
@@ -73,65 +73,66 @@ fn each_answer_is_what_the_command_prints() {
         ("data", &["data", "ls"]),
     ] {
         eventually(&format!("{path} matches `phalanx {}`", command.join(" ")), || {
-            let printed = cluster.ask(&[command, &["-o", "json"]].concat()).json();
-            (steady(site.get(&format!("v1/{path}")).with(200)) == steady(printed)).then_some(())
+            let printed = cluster.cli(&[command, &["-o", "json"]].concat()).json();
+            (without_volatile(site.get(&format!("v1/{path}")).json_with(200)) == without_volatile(printed))
+                .then_some(())
         });
     }
     let wrong = site.get("v1/node?name=worker-9");
-    let said = cluster.ask(&["node", "describe", "worker-9"]);
-    let expected = json!({"error": said.err.trim().trim_start_matches("phalanx: "), "code": said.code});
-    assert_eq!(wrong.with(404), expected);
-    for (path, words) in [
+    let output = cluster.cli(&["node", "describe", "worker-9"]);
+    let expected = json!({"error": output.err.trim().trim_start_matches("phalanx: "), "code": output.code});
+    assert_eq!(wrong.json_with(404), expected);
+    for (path, text) in [
         ("v1/nodes?wehre=a", "takes where, status"),
         ("v1/nodes?where=(", "where: "),
         ("v1/nothing", "openapi.json"),
         ("v1/node", "?name="),
     ] {
-        let answer = site.get(path);
-        assert!((400..405).contains(&answer.status) && answer.body.contains(words), "{answer:?}");
+        let response = site.get(path);
+        assert!((400..405).contains(&response.status) && response.body.contains(text), "{response:?}");
     }
-    assert!(site.get("v1/openapi.json").with(200)["paths"]["/nodes"]["get"].is_object());
+    assert!(site.get("v1/openapi.json").json_with(200)["paths"]["/nodes"]["get"].is_object());
 }
 
 #[test]
-fn lists_come_in_pages_and_then_what_changes() {
-    let place = Place::new();
-    let _cluster = Cluster::start(&place);
-    let ui = Ui::start(&place);
+fn lists_are_paginated_and_can_be_watched() {
+    let env = TestEnv::new();
+    let _cluster = Cluster::start(&env);
+    let ui = Ui::start(&env);
     let site = &ui.site;
     let first = site.get("v1/nodes?limit=1&status=ready");
     assert_eq!(first.header("total-count"), Some("2"));
-    assert_eq!(first.with(200)["nodes"].as_array().unwrap().len(), 1);
+    assert_eq!(first.json_with(200)["nodes"].as_array().unwrap().len(), 1);
     let next = first.header("link").unwrap().split(['<', '>']).nth(1).unwrap();
     let second = site.get(&format!("v1/nodes{next}"));
-    assert_eq!(second.with(200)["nodes"][0]["node"], "worker-1");
+    assert_eq!(second.json_with(200)["nodes"][0]["node"], "worker-1");
     assert_eq!(second.header("link"), None);
 
-    let mut told = site.stream("v1/watch?list=nodes&where=core");
-    let (event, rows) = told.next().unwrap();
+    let mut watch = site.stream("v1/watch?list=nodes&where=core");
+    let (event, rows) = watch.next().unwrap();
     assert_eq!((event.as_str(), &rows[0]["node"]), ("rows", &"worker-1".into()));
-    assert_eq!(site.post("v1/node/standby?name=worker-1").with(200)["status"], "standby");
-    let changed = told.find(|(event, rows)| event == "rows" && rows[0]["state"] == "standby");
+    assert_eq!(site.post("v1/node/standby?name=worker-1").json_with(200)["status"], "standby");
+    let changed = watch.find(|(event, rows)| event == "rows" && rows[0]["state"] == "standby");
     assert!(changed.is_some());
-    assert_eq!(site.post("v1/node/ready?name=worker-1").with(200)["status"], "ready");
-    let labels = site.post("v1/node/label?name=worker-1&change=core-&change=edge").with(200);
+    assert_eq!(site.post("v1/node/ready?name=worker-1").json_with(200)["status"], "ready");
+    let labels = site.post("v1/node/label?name=worker-1&change=core-&change=edge").json_with(200);
     assert_eq!(labels["labels"], "edge");
-    assert!(told.any(|(event, keys)| event == "gone" && keys == json!(["worker-1"])));
+    assert!(watch.any(|(event, keys)| event == "gone" && keys == json!(["worker-1"])));
 }
 
 #[test]
-fn what_happens_and_what_programs_say_is_streamed() {
-    let place = Place::new();
-    let cluster = Cluster::start(&place);
-    let ui = Ui::start(&place);
+fn events_and_task_logs_are_streamed() {
+    let env = TestEnv::new();
+    let cluster = Cluster::start(&env);
+    let ui = Ui::start(&env);
     let site = &ui.site;
-    cluster.ask(&["publish", "before", "1"]).ends_with(0);
+    cluster.cli(&["publish", "before", "1"]).exits_with(0);
     let mut events = site.stream("v1/events?since=10m");
-    let mut hear = |name: &str| events.find(|(_, event)| event["name"] == name).unwrap().1;
-    assert_eq!(hear("before")["told_by"], "control-1");
-    let sent = site.ask_with("POST", "v1/cluster/publish?name=after", &[], "<b>2</b>").with(200);
+    let mut receive = |name: &str| events.find(|(_, event)| event["name"] == name).unwrap().1;
+    assert_eq!(receive("before")["told_by"], "control-1");
+    let sent = site.request("POST", "v1/cluster/publish?name=after", &[], "<b>2</b>").json_with(200);
     assert_eq!(sent, json!({"name": "after", "payload_bytes": 8}));
-    assert_eq!(hear("after")["payload"], "<b>2</b>", "text stays text");
+    assert_eq!(receive("after")["payload"], "<b>2</b>", "text stays text");
     let known: Vec<_> = site.stream("v1/events?since=10m&follow=false").collect();
     assert!(
         known.iter().any(|(_, event)| event["name"] == "before"),
@@ -139,35 +140,35 @@ fn what_happens_and_what_programs_say_is_streamed() {
     );
 
     let program = ["sh", "-c", "echo one; read line; echo $line"];
-    let task = place.run(&at_control(&["task", "run", "worker-1", "--stdin"], &program)).ends_with(0).out;
+    let task = env.run(&via_control(&["task", "run", "worker-1", "--stdin"], &program)).exits_with(0).out;
     let task = task.trim().replace('#', "%23");
     let mut log = site.stream(&format!("v1/task/log?task={task}&follow=true"));
     assert_eq!(log.next().unwrap().1["text"], "one\n");
-    let ended = site.post(&format!("v1/task/stop?task={task}")).with(200);
+    let ended = site.post(&format!("v1/task/stop?task={task}")).json_with(200);
     assert_eq!(ended["state"], "killed", "{ended}");
     assert!(log.last().unwrap().1["exit"].is_object());
 }
 
 #[test]
 fn workers_are_drained_and_jobs_changed() {
-    let place = Place::new();
-    let cluster = Cluster::start(&place);
-    let ui = Ui::start(&place);
+    let env = TestEnv::new();
+    let cluster = Cluster::start(&env);
+    let ui = Ui::start(&env);
     let site = &ui.site;
-    fs::write(place.path("web.toml"), JOB).unwrap();
-    cluster.ask(&["job", "apply", "web.toml", "--wait=30s"]).ends_with(0);
-    assert_eq!(site.post("v1/job/scale?name=web&to=2").with(200)["version"], 2);
+    fs::write(env.path("web.toml"), JOB).unwrap();
+    cluster.cli(&["job", "apply", "web.toml", "--wait=30s"]).exits_with(0);
+    assert_eq!(site.post("v1/job/scale?name=web&to=2").json_with(200)["version"], 2);
     eventually("the second instance is running", || {
         (site.get("v1/job?name=web").json()["instances"][1]["state"] == "running").then_some(())
     });
-    let begun = site.post("v1/node/drain?name=worker-1&deadline=1s").with(200);
+    let begun = site.post("v1/node/drain?name=worker-1&deadline=1s").json_with(200);
     assert!(begun["blocking"].is_array(), "{begun}");
     let progress = eventually("the drain's deadline has passed", || {
-        let progress = site.get("v1/node/progress?name=worker-1").with(200);
+        let progress = site.get("v1/node/progress?name=worker-1").json_with(200);
         progress["error"].is_string().then_some(progress)
     });
     assert!(progress["blocking"][0]["why"].as_str().unwrap().contains("no other worker"), "{progress}");
-    assert_eq!(site.post("v1/node/ready?name=worker-1").with(200)["status"], "ready");
-    assert_eq!(site.ask_with("DELETE", "v1/job?name=web", &[], "").with(200)["gone"], false);
+    assert_eq!(site.post("v1/node/ready?name=worker-1").json_with(200)["status"], "ready");
+    assert_eq!(site.request("DELETE", "v1/job?name=web", &[], "").json_with(200)["gone"], false);
     eventually("the job is removed", || (site.get("v1/job?name=web").status == 404).then_some(()));
 }

@@ -5,35 +5,35 @@ use std::io::{Read, Write};
 use phalanx_data::{DataSet, ObjectDigest};
 
 use super::client::Site;
-use super::guards::agent_with;
-use crate::agents::{Agent, Place};
+use super::protection::agent_with;
+use crate::agents::{Agent, TestEnv};
 
-fn with_set(place: &Place) -> (Agent<'_>, Site) {
-    let folder = place.path("disk");
-    let data = ["--drivers.data.folder", folder.to_str().unwrap(), "--drivers.data.bytes-max", "1GiB"];
-    let (agent, site) = agent_with(place, &data);
-    agent.ask(&["data", "create", "s", "--copies", "1"]).ends_with(0);
+fn with_set(env: &TestEnv) -> (Agent<'_>, Site) {
+    let dir = env.path("disk");
+    let data = ["--drivers.data.folder", dir.to_str().unwrap(), "--drivers.data.bytes-max", "1GiB"];
+    let (agent, site) = agent_with(env, &data);
+    agent.cli(&["data", "create", "s", "--copies", "1"]).exits_with(0);
     (agent, site)
 }
 
 #[test]
 fn reads_honor_ranges_and_validators_and_writes_refuse_conditions() {
-    let place = Place::new();
-    let (_agent, site) = with_set(&place);
-    site.ask_with("PUT", "v1/data?name=s/a", &[], "0123456789").with(200);
+    let env = TestEnv::new();
+    let (_agent, site) = with_set(&env);
+    site.request("PUT", "v1/data?name=s/a", &[], "0123456789").json_with(200);
     for (method, condition) in
         [("PUT", "If-None-Match: *"), ("PUT", "If-Match: *"), ("DELETE", "If-Match: *")]
     {
-        site.ask_with(method, "v1/data?name=s/a", &[condition], "").with(501);
+        site.request(method, "v1/data?name=s/a", &[condition], "").json_with(501);
     }
-    let read = |method: &str, headers: &[&str]| site.ask_with(method, "v1/data/object?name=s/a", headers, "");
+    let read = |method: &str, headers: &[&str]| site.request(method, "v1/data/object?name=s/a", headers, "");
     let (head, etag) = (read("HEAD", &[]), format!("\"{}\"", ObjectDigest::of(b"0123456789")));
     assert_eq!((head.status, head.header("content-length"), head.body.as_str()), (200, Some("10"), ""));
     assert_eq!((head.header("etag"), head.header("phalanx-stale")), (Some(etag.as_str()), None));
     assert_eq!(read("GET", &[&format!("If-None-Match: {etag}")]).status, 304);
-    let part = read("GET", &["Range: bytes=2-4"]);
+    let partial = read("GET", &["Range: bytes=2-4"]);
     assert_eq!(
-        (part.status, part.header("content-range"), part.body.as_str()),
+        (partial.status, partial.header("content-range"), partial.body.as_str()),
         (206, Some("bytes 2-4/10"), "234")
     );
     let outside = read("GET", &["Range: bytes=10-"]);
@@ -42,34 +42,34 @@ fn reads_honor_ranges_and_validators_and_writes_refuse_conditions() {
 
 #[test]
 fn uploads_may_exceed_the_buffer_with_or_without_a_length() {
-    let place = Place::new();
-    let (_agent, site) = with_set(&place);
+    let env = TestEnv::new();
+    let (_agent, site) = with_set(&env);
     let body = "x".repeat(DataSet::STREAM_BUFFER_BYTES) + "the end";
-    site.ask_with("PUT", "v1/data?name=s/sized", &[], &body).with(200);
+    site.request("PUT", "v1/data?name=s/sized", &[], &body).json_with(200);
     let mut chunked = site.send("PUT", "v1/data?name=s/chunked", &["Transfer-Encoding: chunked"], "");
     chunked.write_all(format!("{:x}\r\n{body}\r\n0\r\n\r\n", body.len()).as_bytes()).unwrap();
     chunked.read_to_end(&mut Vec::new()).unwrap();
     let etag = format!("\"{}\"", ObjectDigest::of(body.as_bytes()));
     for name in ["sized", "chunked"] {
-        let tail = site.ask_with("GET", &format!("v1/data/object?name=s/{name}"), &["Range: bytes=-8"], "");
+        let tail = site.request("GET", &format!("v1/data/object?name=s/{name}"), &["Range: bytes=-8"], "");
         assert_eq!((tail.body.as_str(), tail.header("etag")), ("xthe end", Some(etag.as_str())));
     }
 }
 
 #[test]
 fn a_delimiter_lists_one_level_at_any_page_size() {
-    let place = Place::new();
-    let (agent, site) = with_set(&place);
+    let env = TestEnv::new();
+    let (agent, site) = with_set(&env);
     for name in ["q/%22%5C", "d/a", "d/a.txt", "d/a/1", "d/a/2/3", "d/a/%F4%8F%BF%BFx", "d/b/1", "d/c", "e"] {
-        site.ask_with("PUT", &format!("v1/data?name=s/{name}"), &[], "x").with(200);
+        site.request("PUT", &format!("v1/data?name=s/{name}"), &[], "x").json_with(200);
     }
-    let printed = agent.ask(&["data", "ls", "s/q/", "-o", "json"]).json();
-    assert_eq!(site.get("v1/data?place=s/q").with(200)[0], printed);
+    let printed = agent.cli(&["data", "ls", "s/q/", "-o", "json"]).json();
+    assert_eq!(site.get("v1/data?place=s/q").json_with(200)[0], printed);
     for limit in [1, 2, 100] {
         let (mut next, mut keys) = (Some(format!("?place=s/d&delimiter=/&limit={limit}")), Vec::new());
         while let Some(query) = next {
             let page = site.get(&format!("v1/data{query}"));
-            let rows = page.with(200);
+            let rows = page.json_with(200);
             keys.extend(
                 rows.as_array().unwrap().iter().map(|row| row.get("prefix").unwrap_or(&row["name"]).clone()),
             );

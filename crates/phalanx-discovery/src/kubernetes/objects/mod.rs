@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use super::endpoint::{Choice, Endpoint, Rank};
+use super::endpoint::{Endpoint, EndpointFilter, Rank};
 
 /// The kind of Kubernetes object to list and watch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,12 +69,12 @@ struct EventKind {
 }
 
 #[derive(Deserialize)]
-struct EventOf<T> {
+struct ObjectEvent<T> {
     object: T,
 }
 
 #[derive(Deserialize)]
-struct Bare {
+struct MetadataOnly {
     metadata: Meta,
 }
 
@@ -177,10 +177,10 @@ struct PodCondition {
 /// The operations that EndpointSlices and Pods have in common.
 trait Object: DeserializeOwned {
     fn meta(&mut self) -> &mut Meta;
-    fn endpoints(&self, choice: &Choice) -> Vec<Endpoint>;
+    fn endpoints(&self, filter: &EndpointFilter) -> Vec<Endpoint>;
 
-    fn item(mut self, choice: &Choice) -> (Item, String) {
-        let endpoints = self.endpoints(choice);
+    fn item(mut self, filter: &EndpointFilter) -> (Item, String) {
+        let endpoints = self.endpoints(filter);
         let meta = self.meta();
         let name = std::mem::take(&mut meta.name);
         (Item { name, endpoints }, std::mem::take(&mut meta.resource_version))
@@ -192,20 +192,20 @@ impl Object for EndpointSlice {
         &mut self.metadata
     }
 
-    fn endpoints(&self, choice: &Choice) -> Vec<Endpoint> {
+    fn endpoints(&self, filter: &EndpointFilter) -> Vec<Endpoint> {
         // Skip the third address type, FQDN, which no controller creates.
         if !matches!(self.address_type.as_str(), "IPv4" | "IPv6") {
             return Vec::new();
         }
         let declared = |port: &SlicePort| Some((port.name.clone().unwrap_or_default(), port.port?));
         let declared: Vec<_> = self.ports.iter().flatten().filter_map(declared).collect();
-        let Some(port) = choice.port.of(&declared) else { return Vec::new() };
-        let of_one = |endpoint: &SliceEndpoint| {
+        let Some(port) = filter.port.select(&declared) else { return Vec::new() };
+        let convert = |endpoint: &SliceEndpoint| {
             let rank = endpoint.conditions.rank();
             let addresses = endpoint.addresses.iter().flatten();
-            addresses.filter_map(move |ip| choice.endpoint(ip.parse().ok()?, port, rank)).collect::<Vec<_>>()
+            addresses.filter_map(move |ip| filter.endpoint(ip.parse().ok()?, port, rank)).collect::<Vec<_>>()
         };
-        self.endpoints.iter().flatten().flat_map(of_one).collect()
+        self.endpoints.iter().flatten().flat_map(convert).collect()
     }
 }
 
@@ -226,7 +226,7 @@ impl Object for Pod {
         &mut self.metadata
     }
 
-    fn endpoints(&self, choice: &Choice) -> Vec<Endpoint> {
+    fn endpoints(&self, filter: &EndpointFilter) -> Vec<Endpoint> {
         let Some(status) = &self.status else { return Vec::new() };
         // The Pod has finished, and its address may now belong to another Pod.
         if matches!(status.phase.as_str(), "Succeeded" | "Failed") {
@@ -236,20 +236,23 @@ impl Object for Pod {
         let ports = containers.flat_map(|container| container.ports.iter().flatten());
         let declared: Vec<_> =
             ports.map(|port| (port.name.clone().unwrap_or_default(), port.container_port)).collect();
-        let Some(port) = choice.port.of(&declared) else { return Vec::new() };
+        let Some(port) = filter.port.select(&declared) else { return Vec::new() };
         let rank = match (&self.metadata.deletion_timestamp, status.is_ready()) {
             (Some(_), _) => Rank::Terminating,
             (None, true) => Rank::Ready,
             (None, false) => Rank::NotReady,
         };
         let ips = status.ips().filter_map(|ip| ip.parse::<IpAddr>().ok());
-        ips.filter_map(|ip| choice.endpoint(ip, port, rank)).collect()
+        ips.filter_map(|ip| filter.endpoint(ip, port, rank)).collect()
     }
 }
 
 impl PodStatus {
     fn is_ready(&self) -> bool {
-        self.conditions.iter().flatten().any(|known| known.kind == "Ready" && known.status == "True")
+        self.conditions
+            .iter()
+            .flatten()
+            .any(|condition| condition.kind == "Ready" && condition.status == "True")
     }
 
     /// Returns the addresses in `podIPs`, falling back to `podIP`, which is the first of them.
@@ -262,47 +265,47 @@ impl PodStatus {
 
 impl Resource {
     /// Parses one page of a list response.
-    pub(super) fn page(self, json: &[u8], choice: &Choice) -> Result<Page, serde_json::Error> {
+    pub(super) fn page(self, json: &[u8], filter: &EndpointFilter) -> Result<Page, serde_json::Error> {
         match self {
-            Self::EndpointSlices => page::<EndpointSlice>(json, choice),
-            Self::Pods => page::<Pod>(json, choice),
+            Self::EndpointSlices => page::<EndpointSlice>(json, filter),
+            Self::Pods => page::<Pod>(json, filter),
         }
     }
 
     /// Parses one line of a watch stream.
-    pub(super) fn event(self, json: &[u8], choice: &Choice) -> Result<WatchEvent, serde_json::Error> {
+    pub(super) fn event(self, json: &[u8], filter: &EndpointFilter) -> Result<WatchEvent, serde_json::Error> {
         match self {
-            Self::EndpointSlices => event::<EndpointSlice>(json, choice),
-            Self::Pods => event::<Pod>(json, choice),
+            Self::EndpointSlices => event::<EndpointSlice>(json, filter),
+            Self::Pods => event::<Pod>(json, filter),
         }
     }
 }
 
-fn page<T: Object>(json: &[u8], choice: &Choice) -> Result<Page, serde_json::Error> {
+fn page<T: Object>(json: &[u8], filter: &EndpointFilter) -> Result<Page, serde_json::Error> {
     let List { metadata, items } = serde_json::from_slice::<List<T>>(json)?;
-    let items = items.unwrap_or_default().into_iter().map(|object| object.item(choice).0).collect();
+    let items = items.unwrap_or_default().into_iter().map(|object| object.item(filter).0).collect();
     let next = metadata.next.filter(|next| !next.is_empty());
     Ok(Page { items, version: metadata.resource_version, next })
 }
 
-fn event<T: Object>(json: &[u8], choice: &Choice) -> Result<WatchEvent, serde_json::Error> {
+fn event<T: Object>(json: &[u8], filter: &EndpointFilter) -> Result<WatchEvent, serde_json::Error> {
     let EventKind { kind } = serde_json::from_slice(json)?;
     Ok(match kind.as_str() {
         "ADDED" | "MODIFIED" => {
-            let (item, version) = serde_json::from_slice::<EventOf<T>>(json)?.object.item(choice);
+            let (item, version) = serde_json::from_slice::<ObjectEvent<T>>(json)?.object.item(filter);
             WatchEvent::Present(item, version)
         }
         "ERROR" => {
-            let Status { code, message } = serde_json::from_slice::<EventOf<Status>>(json)?.object;
+            let Status { code, message } = serde_json::from_slice::<ObjectEvent<Status>>(json)?.object;
             WatchEvent::Failed(code, message)
         }
         "DELETED" => {
-            let Bare { metadata } = serde_json::from_slice::<EventOf<Bare>>(json)?.object;
+            let MetadataOnly { metadata } = serde_json::from_slice::<ObjectEvent<MetadataOnly>>(json)?.object;
             WatchEvent::Absent(metadata.name, metadata.resource_version)
         }
         // A bookmark, or a future event type, which also has a resource version.
         _ => WatchEvent::Bookmark(
-            serde_json::from_slice::<EventOf<Bare>>(json)?.object.metadata.resource_version,
+            serde_json::from_slice::<ObjectEvent<MetadataOnly>>(json)?.object.metadata.resource_version,
         ),
     })
 }

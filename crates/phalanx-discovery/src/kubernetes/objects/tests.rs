@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use serde_json::json;
 
 use super::*;
-use crate::kubernetes::endpoint::PortChoice;
+use crate::kubernetes::endpoint::PortSelector;
 
 fn sockets(item: &Item) -> Vec<String> {
     item.endpoints.iter().map(ToString::to_string).collect()
@@ -12,11 +12,11 @@ fn sockets(item: &Item) -> Vec<String> {
 
 fn items(resource: Resource, object: &serde_json::Value) -> Vec<Item> {
     let list = json!({"kind": "List", "metadata": {"resourceVersion": "7"}, "items": [object]});
-    resource.page(list.to_string().as_bytes(), &Choice::default()).unwrap().items
+    resource.page(list.to_string().as_bytes(), &EndpointFilter::default()).unwrap().items
 }
 
 #[test]
-fn a_slice_gives_its_addresses_by_their_conditions() {
+fn slice_addresses_are_ranked_by_their_conditions() {
     let slice = json!({
         "metadata": {"name": "media-abc", "resourceVersion": "3"},
         "addressType": "IPv4",
@@ -47,7 +47,7 @@ fn a_slice_gives_its_addresses_by_their_conditions() {
 }
 
 #[test]
-fn what_has_no_address_of_its_own_gives_none() {
+fn slices_with_missing_addresses_or_ports_are_handled() {
     let slice = |kind: &str, ports: serde_json::Value| {
         json!({"metadata": {"name": "a"}, "addressType": kind, "ports": ports,
             "endpoints": [{"addresses": ["10.0.0.1", "a.example"]}]})
@@ -65,14 +65,14 @@ fn what_has_no_address_of_its_own_gives_none() {
     );
     let empty = json!({"metadata": {"name": "a"}, "addressType": "IPv6", "endpoints": null, "ports": null});
     assert!(items(Resource::EndpointSlices, &empty)[0].endpoints.is_empty());
-    let choice = Choice { port: PortChoice::Name("link".to_owned()), ..Choice::default() };
+    let filter = EndpointFilter { port: PortSelector::Name("link".to_owned()), ..EndpointFilter::default() };
     let list = json!({"metadata": {"resourceVersion": "1"}, "items": [slice("IPv4", json!([{"name": "a", "port": 1}]))]});
-    let page = Resource::EndpointSlices.page(list.to_string().as_bytes(), &choice).unwrap();
+    let page = Resource::EndpointSlices.page(list.to_string().as_bytes(), &filter).unwrap();
     assert!(page.items[0].endpoints.is_empty());
 }
 
 #[test]
-fn a_pod_gives_its_addresses_while_it_lives() {
+fn pod_yields_its_addresses_until_it_finishes() {
     let pod = |phase: &str, ready: &str, deleted: Option<&str>, ips: serde_json::Value| {
         json!({
             "metadata": {"name": "media-0", "deletionTimestamp": deleted},
@@ -105,24 +105,24 @@ fn a_pod_gives_its_addresses_while_it_lives() {
 }
 
 #[test]
-fn pages_name_the_next_one_and_their_version() {
-    let read = |text: &str| Resource::Pods.page(text.as_bytes(), &Choice::default());
+fn page_has_version_and_continue_token() {
+    let read = |text: &str| Resource::Pods.page(text.as_bytes(), &EndpointFilter::default());
     let page =
         read(r#"{"metadata":{"resourceVersion":"9","continue":"abc","remainingItemCount":3},"items":null}"#);
     assert_eq!(page.unwrap(), Page { items: vec![], version: "9".to_owned(), next: Some("abc".to_owned()) });
     assert_eq!(read(r#"{"metadata":{"resourceVersion":"9","continue":""},"items":[]}"#).unwrap().next, None);
-    for wrong in
+    for invalid in
         ["", "{}", "[]", "<html>", r#"{"metadata":{},"items":[]}"#, r#"{"kind":"Status","code":403}"#]
     {
-        assert!(read(wrong).is_err(), "{wrong}");
+        assert!(read(invalid).is_err(), "{invalid}");
     }
 }
 
 #[test]
-fn lines_of_a_watch_are_told_apart() {
+fn watch_events_are_parsed() {
     let read = |line: serde_json::Value| {
         Resource::Pods
-            .event(line.to_string().as_bytes(), &Choice::default())
+            .event(line.to_string().as_bytes(), &EndpointFilter::default())
             .map_err(|error| error.to_string())
     };
     let pod = json!({"metadata": {"name": "a", "resourceVersion": "5"}, "spec": {},
@@ -146,11 +146,11 @@ fn lines_of_a_watch_are_told_apart() {
 
 proptest! {
     #[test]
-    fn no_bytes_make_it_panic(bytes: Vec<u8>, text in "[\\[\\]{}:,\"a-zA-Z0-9]{0,60}") {
+    fn arbitrary_input_does_not_panic(bytes: Vec<u8>, text in "[\\[\\]{}:,\"a-zA-Z0-9]{0,60}") {
         for resource in [Resource::Pods, Resource::EndpointSlices] {
             for json in [bytes.as_slice(), text.as_bytes()] {
-                let _ = resource.page(json, &Choice::default());
-                let _ = resource.event(json, &Choice::default());
+                let _ = resource.page(json, &EndpointFilter::default());
+                let _ = resource.event(json, &EndpointFilter::default());
             }
         }
     }

@@ -23,7 +23,7 @@ const EVENT_BYTES_PER_SECOND: u64 = 1 << 20;
 const LOG_BYTES_MAX: u64 = 10 << 20;
 /// The default time that the daemon may be unreachable while a container runs. Allows for a restart during an
 /// update.
-const DAEMON_AWAY_MAX: Duration = Duration::from_secs(30);
+const DAEMON_RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The name of the network that gives a container no connectivity.
 pub(super) const NO_NETWORK: &str = "none";
@@ -59,7 +59,7 @@ pub struct Policy {
     limits: Limits,
     networks: BTreeSet<String>,
     ports: Option<(IpAddr, RangeInclusive<u16>)>,
-    folders: Vec<(PathBuf, Access)>,
+    directories: Vec<(PathBuf, Access)>,
     volumes: BTreeMap<String, Access>,
     may_exec: bool,
     may_be_privileged: bool,
@@ -121,7 +121,7 @@ impl Policy {
             limits: Limits { processes: Some(PROCESSES_MAX), ..Limits::default() },
             networks: BTreeSet::from([NO_NETWORK.to_owned()]),
             ports: None,
-            folders: Vec::new(),
+            directories: Vec::new(),
             volumes: BTreeMap::new(),
             may_exec: false,
             may_be_privileged: false,
@@ -129,7 +129,7 @@ impl Policy {
             containers_max: CONTAINERS_MAX,
             event_bytes_per_second_max: EVENT_BYTES_PER_SECOND,
             log_bytes_max: LOG_BYTES_MAX,
-            daemon_away_max: DAEMON_AWAY_MAX,
+            daemon_away_max: DAEMON_RECONNECT_TIMEOUT,
             on_orphans: OnOrphans::default(),
         }
     }
@@ -186,9 +186,16 @@ impl Policy {
     /// access to the directory, and anyone who can create links in it should be trusted with the whole disk.
     /// Default: no directories.
     #[must_use]
-    pub fn allow_folder(mut self, folder: impl Into<PathBuf>, access: Access) -> Self {
-        self.folders.push((folder.into(), access));
+    pub fn allow_directory(mut self, directory: impl Into<PathBuf>, access: Access) -> Self {
+        self.directories.push((directory.into(), access));
         self
+    }
+
+    /// The former name of [`allow_directory`](Self::allow_directory).
+    #[deprecated(since = "0.1.13", note = "renamed to `allow_directory`")]
+    #[must_use]
+    pub fn allow_folder(self, directory: impl Into<PathBuf>, access: Access) -> Self {
+        self.allow_directory(directory, access)
     }
 
     /// Allows containers to mount this Docker volume, which is created if it does not exist. Default: no
@@ -258,7 +265,7 @@ impl Policy {
     }
 
     /// Validates the policy and canonicalizes its directories. Blocks on file system access.
-    pub(super) fn in_force(mut self) -> Result<Self, PolicyError> {
+    pub(super) fn validated(mut self) -> Result<Self, PolicyError> {
         for image in &self.images {
             let pattern = Pattern::parse(image).ok_or_else(|| PolicyError::Image(image.clone()))?;
             self.patterns.push(pattern);
@@ -270,9 +277,9 @@ impl Policy {
         if let Some(volume) = self.volumes.keys().find(|name| !is_object_name(name)) {
             return Err(PolicyError::Volume(volume.clone()));
         }
-        for (folder, _) in &mut self.folders {
-            let real = folder.canonicalize();
-            *folder = real.map_err(|source| PolicyError::Folder { folder: folder.clone(), source })?;
+        for (directory, _) in &mut self.directories {
+            let real = directory.canonicalize();
+            *directory = real.map_err(|source| PolicyError::Folder { folder: directory.clone(), source })?;
         }
         Ok(self)
     }
@@ -319,17 +326,17 @@ impl Policy {
 
     fn mount(&self, mount: &Mount) -> Result<Mount, DockerError> {
         let target = Path::new(&mount.target);
-        if !target.is_absolute() || target.components().any(|part| part == Component::ParentDir) {
+        if !target.is_absolute() || target.components().any(|component| component == Component::ParentDir) {
             return Err(DockerError::Invalid(format!(
                 "the mount target {:?} must be an absolute path without `..`",
                 mount.target
             )));
         }
-        let reaches = |access: Access| mount.read_only || access == Access::ReadWrite;
+        let permits = |access: Access| mount.read_only || access == Access::ReadWrite;
         let source = match &mount.source {
             MountSource::Memory(bytes) => MountSource::Memory(*bytes),
             MountSource::Volume(name) => {
-                let is_allowed = self.volumes.get(name).is_some_and(|access| reaches(*access));
+                let is_allowed = self.volumes.get(name).is_some_and(|access| permits(*access));
                 allowed(is_allowed, &format!("the volume {name:?}"))?;
                 MountSource::Volume(name.clone())
             }
@@ -338,9 +345,9 @@ impl Policy {
                 // system.
                 let refused = || DockerError::Refused(format!("the directory {path:?}"));
                 let real = Path::new(path).canonicalize().map_err(|_| refused())?;
-                let mut roots = self.folders.iter();
+                let mut roots = self.directories.iter();
                 let is_allowed = Path::new(path).is_absolute()
-                    && roots.any(|(root, access)| real.starts_with(root) && reaches(*access));
+                    && roots.any(|(root, access)| real.starts_with(root) && permits(*access));
                 let real = real.into_os_string().into_string().ok().filter(|_| is_allowed);
                 MountSource::Host(real.ok_or_else(refused)?)
             }
@@ -367,7 +374,7 @@ fn check_texts(run: &Run) -> Result<(), DockerError> {
         [&run.folder, &run.user].into_iter().flatten().chain(run.mounts.iter().map(|mount| &mount.target));
     let texts =
         arguments().chain(run.environment.iter().flat_map(|(name, value)| [name, value])).chain(other);
-    check_words(arguments().count() + run.environment.len(), texts)?;
+    check_strings(arguments().count() + run.environment.len(), texts)?;
     check_names(run.environment.keys())?;
     if run.mounts.len() > PARTS_MAX || run.ports.len() > PARTS_MAX {
         return Err(DockerError::Invalid(format!("more than {PARTS_MAX} mounts or ports")));
@@ -376,7 +383,7 @@ fn check_texts(run: &Run) -> Result<(), DockerError> {
 }
 
 /// Checks that arguments and environment variables are within the size limits and contain no NUL byte.
-pub(super) fn check_words<'a>(
+pub(super) fn check_strings<'a>(
     count: usize,
     texts: impl Iterator<Item = &'a String>,
 ) -> Result<(), DockerError> {

@@ -10,7 +10,7 @@ fn new() -> Policy {
 }
 
 fn refusal(policy: &Policy, run: &Run) -> String {
-    match policy.clone().in_force().unwrap().check(run) {
+    match policy.clone().validated().unwrap().check(run) {
         Err(DockerError::Refused(what)) => what,
         other => panic!("{other:?}"),
     }
@@ -21,20 +21,20 @@ fn text(path: &Path) -> String {
 }
 
 #[test]
-fn a_new_policy_allows_no_image() {
-    let policy = Policy::new("/var/run/docker.sock").in_force().unwrap();
+fn new_policy_allows_no_image() {
+    let policy = Policy::new("/var/run/docker.sock").validated().unwrap();
     let error = policy.check(&Run::new(IMAGE)).unwrap_err();
     assert_eq!(error, DockerError::ImageNotAllowed(IMAGE.into()));
     assert!(policy.pull().is_err() && policy.exec().is_err() && policy.archive_bytes_max.is_none());
 }
 
 #[test]
-fn an_allowed_image_runs_and_gives_nothing_else_away() {
+fn allowing_an_image_allows_nothing_else() {
     let policy = new();
-    let permit = policy.clone().in_force().unwrap().check(&Run::new(IMAGE)).unwrap();
+    let permit = policy.clone().validated().unwrap().check(&Run::new(IMAGE)).unwrap();
     assert_eq!(permit.image.to_string(), "docker.io/library/busybox:1");
     assert_eq!(permit.limits.processes, Some(PROCESSES_MAX));
-    for (run, word) in [
+    for (run, expected) in [
         (Run::new(IMAGE).privileged(), "privileged"),
         (Run::new(IMAGE).keep(), "keeping"),
         (Run::new(IMAGE).network("bridge"), "bridge"),
@@ -47,37 +47,37 @@ fn an_allowed_image_runs_and_gives_nothing_else_away() {
         (Run::new(IMAGE).mount_read_only(MountSource::Volume("data".into()), "/data"), "data"),
     ] {
         let what = refusal(&policy, &run);
-        assert!(what.contains(word), "{what}");
+        assert!(what.contains(expected), "{what}");
     }
 }
 
 #[test]
-fn folders_are_allowed_with_all_below_and_nothing_beside() {
-    let folder = tempfile::tempdir().unwrap();
-    let root = folder.path().join("root");
+fn allowed_directory_covers_only_its_subtree() {
+    let directory = tempfile::tempdir().unwrap();
+    let root = directory.path().join("root");
     std::fs::create_dir_all(root.join("inner")).unwrap();
-    std::fs::create_dir(folder.path().join("root-beside")).unwrap();
-    std::os::unix::fs::symlink(folder.path(), root.join("link")).unwrap();
-    let read = new().allow_folder(&root, Access::Read);
+    std::fs::create_dir(directory.path().join("root-beside")).unwrap();
+    std::os::unix::fs::symlink(directory.path(), root.join("link")).unwrap();
+    let read = new().allow_directory(&root, Access::Read);
     let mount = |path: &Path| Run::new(IMAGE).mount_read_only(MountSource::Host(text(path)), "/m");
-    let permit = read.clone().in_force().unwrap().check(&mount(&root.join("inner/../inner"))).unwrap();
+    let permit = read.clone().validated().unwrap().check(&mount(&root.join("inner/../inner"))).unwrap();
     let real = root.canonicalize().unwrap().join("inner");
     assert_eq!(permit.mounts[0].source, MountSource::Host(text(&real)), "the canonical path is mounted");
     for outside in ["", "root-beside", "root/..", "root/link", "root/absent"] {
-        refusal(&read, &mount(&folder.path().join(outside)));
+        refusal(&read, &mount(&directory.path().join(outside)));
     }
     refusal(&read, &Run::new(IMAGE).mount(MountSource::Host(text(&root)), "/m"));
     refusal(&read, &mount(Path::new("root")));
-    let write = new().allow_folder(&root, Access::ReadWrite);
+    let write = new().allow_directory(&root, Access::ReadWrite);
     let run = Run::new(IMAGE).mount(MountSource::Host(text(&root)), "/m");
-    write.in_force().unwrap().check(&run).unwrap();
+    write.validated().unwrap().check(&run).unwrap();
 }
 
 #[test]
-fn ports_and_volumes_are_those_that_are_named() {
+fn only_listed_ports_and_volumes_are_allowed() {
     let address = "10.0.0.1".parse().unwrap();
     let policy = new().allow_ports(address, 0..=8090).allow_volume("data", Access::Read);
-    let permit = policy.clone().in_force().unwrap().check(&Run::new(IMAGE).port(80, 8080)).unwrap();
+    let permit = policy.clone().validated().unwrap().check(&Run::new(IMAGE).port(80, 8080)).unwrap();
     assert_eq!(permit.address, address);
     refusal(&policy, &Run::new(IMAGE).port(80, 8091));
     refusal(&policy, &Run::new(IMAGE).port(80, 0));
@@ -85,13 +85,18 @@ fn ports_and_volumes_are_those_that_are_named() {
     udp.ports.push(Port { container_port: 53, host_port: 9_000, protocol: Protocol::Udp });
     refusal(&policy, &udp);
     let volume = MountSource::Volume("data".into());
-    policy.clone().in_force().unwrap().check(&Run::new(IMAGE).mount_read_only(volume.clone(), "/d")).unwrap();
+    policy
+        .clone()
+        .validated()
+        .unwrap()
+        .check(&Run::new(IMAGE).mount_read_only(volume.clone(), "/d"))
+        .unwrap();
     refusal(&policy, &Run::new(IMAGE).mount(volume, "/d"));
 }
 
 #[test]
-fn what_no_container_can_be_given_is_refused() {
-    let policy = new().in_force().unwrap();
+fn invalid_run_is_rejected() {
+    let policy = new().validated().unwrap();
     let long = "x".repeat(TEXT_BYTES_MAX + 1);
     let memory = || MountSource::Memory(1 << 20);
     let mut many = Run::new(IMAGE);
@@ -115,14 +120,14 @@ fn what_no_container_can_be_given_is_refused() {
 }
 
 #[test]
-fn a_policy_that_cannot_hold_is_refused() {
-    for (wrong, word) in [
+fn invalid_policy_is_rejected() {
+    for (wrong, expected) in [
         (new().allow_image("*.example/app"), "*.example/app"),
         (new().allow_network("container:other"), "container:other"),
         (new().allow_volume("/etc", Access::Read), "/etc"),
-        (new().allow_folder("/no/such/folder", Access::Read), "/no/such/folder"),
+        (new().allow_directory("/no/such/folder", Access::Read), "/no/such/folder"),
     ] {
-        let error = wrong.in_force().unwrap_err().to_string();
-        assert!(error.contains(word), "{error}");
+        let error = wrong.validated().unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
     }
 }

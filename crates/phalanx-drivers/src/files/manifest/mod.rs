@@ -57,7 +57,7 @@ const OTHER: u32 = 0o010_000;
 
 /// The reason why an entry is skipped when its directory is copied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Unfit {
+pub(super) enum SkipReason {
     /// A link that points outside the directory.
     Link,
     /// A pipe, a socket or a device.
@@ -74,17 +74,17 @@ impl Entry {
     }
 
     /// Creates a placeholder for an entry that is skipped.
-    pub(super) fn unfit(path: &str, why: Unfit) -> Self {
+    pub(super) fn skipped(path: &str, why: SkipReason) -> Self {
         let mode = match why {
-            Unfit::Link => LINK,
-            Unfit::Other => OTHER,
-            Unfit::Name => 0,
+            SkipReason::Link => LINK,
+            SkipReason::Other => OTHER,
+            SkipReason::Name => 0,
         };
         Self { path: format!("{path}/"), mode, kind: EntryKind::File { bytes: 0, blake3: None } }
     }
 
     /// Returns the entry's path without the trailing `/` that marks links and skipped entries.
-    pub(super) fn place(&self) -> &str {
+    pub(super) fn plain_path(&self) -> &str {
         self.path.strip_suffix('/').unwrap_or(&self.path)
     }
 
@@ -93,8 +93,8 @@ impl Entry {
     }
 
     /// Returns the reason why the entry is skipped, or `None` if it is copied.
-    pub(super) fn left_out(&self) -> Option<FilesError> {
-        let path = shown(self.place());
+    pub(super) fn skip_error(&self) -> Option<FilesError> {
+        let path = shown(self.plain_path());
         match self.mode & TYPE {
             _ if !self.path.ends_with('/') || self.kind == EntryKind::Folder || self.bytes() > 0 => None,
             LINK => Some(FilesError::SymbolicLink { path }),
@@ -152,29 +152,29 @@ impl Manifest {
             Some(top) if top.path.is_empty() => {}
             _ => return Err(refuse("it does not start with the top-level entry")),
         }
-        let (mut folders, mut files) = (BTreeSet::new(), BTreeSet::new());
+        let (mut directories, mut files) = (BTreeSet::new(), BTreeSet::new());
         let (mut ends, mut end) = (Vec::with_capacity(entries.len()), 0_u64);
         for entry in &entries {
-            let path = RelativePath::parse(entry.place())?;
+            let path = RelativePath::parse(entry.plain_path())?;
             let is_good_link = entry.is_link() && entry.bytes() <= PATH_BYTES_MAX as u64;
-            let is_known = !entry.path.ends_with('/') || entry.left_out().is_some() || is_good_link;
+            let is_known = !entry.path.ends_with('/') || entry.skip_error().is_some() || is_good_link;
             if !is_known {
                 return Err(refuse("a symbolic link has an invalid target"));
             }
             let parent = path.split().map(|(parent, _)| parent.to_vec());
-            let has_parent = parent.is_none_or(|parent| folders.contains(&parent));
+            let has_parent = parent.is_none_or(|parent| directories.contains(&parent));
             if !has_parent {
                 return Err(refuse("an entry precedes its parent directory"));
             }
             let names = path.names().to_vec();
             // Skipped entries may share a path, because different invalid names can convert to the same text.
-            if entry.left_out().is_none() {
-                let is_new = !folders.contains(&names) && !files.contains(&names);
+            if entry.skip_error().is_none() {
+                let is_new = !directories.contains(&names) && !files.contains(&names);
                 if !is_new {
                     return Err(refuse("a path is listed twice"));
                 }
                 match entry.kind {
-                    EntryKind::Folder => folders.insert(names),
+                    EntryKind::Folder => directories.insert(names),
                     EntryKind::File { .. } => files.insert(names),
                 };
             }
@@ -202,13 +202,13 @@ impl Manifest {
     }
 
     /// Returns whether the top entry is a directory.
-    pub(super) fn is_folder(&self) -> bool {
+    pub(super) fn is_directory(&self) -> bool {
         self.entries.first().is_some_and(|top| top.kind == EntryKind::Folder)
     }
 
     /// Returns the number of files, including links but not skipped entries.
     pub(super) fn files(&self) -> u64 {
-        let is_file = |entry: &&Entry| entry.kind != EntryKind::Folder && entry.left_out().is_none();
+        let is_file = |entry: &&Entry| entry.kind != EntryKind::Folder && entry.skip_error().is_none();
         self.entries.iter().filter(is_file).count() as u64
     }
 
@@ -273,11 +273,11 @@ impl Manifest {
 
     /// Returns the name of the staging directory for this manifest and destination. Equal names imply the
     /// same manifest and destination. The content is compared separately.
-    pub(super) fn stage_name(&self, place: &[&str]) -> String {
+    pub(super) fn stage_name(&self, destination: &[&str]) -> String {
         let mut hasher = blake3::Hasher::new();
-        for part in place {
-            hasher.update(&(part.len() as u64).to_le_bytes());
-            hasher.update(part.as_bytes());
+        for component in destination {
+            hasher.update(&(component.len() as u64).to_le_bytes());
+            hasher.update(component.as_bytes());
         }
         hasher.update(&self.encode());
         hasher.finalize().to_hex()[..32].to_owned()
@@ -287,7 +287,7 @@ impl Manifest {
 /// Computes one hash for the content before an offset, from the hashes of the completed files and of the
 /// current file's prefix. Empty entries are ignored, because at the same offset they may or may not be
 /// completed.
-pub(super) fn so_far(manifest: &Manifest, digests: &[Digest], prefix: Option<Digest>) -> Digest {
+pub(super) fn prefix_digest(manifest: &Manifest, digests: &[Digest], prefix: Option<Digest>) -> Digest {
     let done = manifest.entries.iter().zip(digests).filter(|(entry, _)| entry.bytes() > 0);
     let mut hasher = blake3::Hasher::new();
     for digest in done.map(|(_, digest)| digest).chain(&prefix) {
@@ -320,7 +320,7 @@ impl Cursor {
         manifest.start(self.index()) + self.within
     }
 
-    pub(super) fn present<'a>(&self, manifest: &'a Manifest) -> Option<&'a Entry> {
+    pub(super) fn current<'a>(&self, manifest: &'a Manifest) -> Option<&'a Entry> {
         manifest.entries().get(self.index())
     }
 
@@ -336,18 +336,18 @@ impl Cursor {
     }
 
     /// Returns the combined hash of all content before the cursor.
-    pub(super) fn so_far(&self, manifest: &Manifest) -> Digest {
-        so_far(manifest, &self.digests, (self.within > 0).then(|| self.prefix()))
+    pub(super) fn prefix_digest(&self, manifest: &Manifest) -> Digest {
+        prefix_digest(manifest, &self.digests, (self.within > 0).then(|| self.prefix()))
     }
 
     /// Completes the current entry and moves to the next.
-    pub(super) fn next(&mut self, is_folder: bool) {
-        self.digests.push(if is_folder { [0; 32] } else { self.prefix() });
-        self.again();
+    pub(super) fn next(&mut self, is_directory: bool) {
+        self.digests.push(if is_directory { [0; 32] } else { self.prefix() });
+        self.restart_entry();
     }
 
     /// Moves the cursor back to the start of the current entry.
-    pub(super) fn again(&mut self) {
+    pub(super) fn restart_entry(&mut self) {
         self.hasher.reset();
         self.within = 0;
     }

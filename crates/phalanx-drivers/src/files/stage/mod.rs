@@ -5,7 +5,7 @@
 //! renamed into place. An interrupted copy is found by a name derived from its manifest, hashed again,
 //! compared with the source, and resumed.
 
-mod placing;
+mod install;
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -32,7 +32,7 @@ const BLOCK_BYTES: usize = 4 << 10;
 const HOLE: &[u8] = &[0; BLOCK_BYTES];
 
 /// How many times to retry creating a staging directory whose parent another call has just removed.
-const OPEN_TRIES: usize = 3;
+const OPEN_RETRIES: usize = 3;
 
 /// The subdirectory of the stage in which a new destination directory is assembled.
 const TREE: &str = "tree";
@@ -58,16 +58,16 @@ impl Stage {
     ///
     /// [`FilesError::InUse`] if another transfer holds the lock.
     pub(super) fn open(root: &Dir, name: &str, manifest: Manifest) -> Result<Self, FilesError> {
-        let mut tries = OPEN_TRIES;
+        let mut tries = OPEN_RETRIES;
         let dir = loop {
-            match Self::open_folder(root, name) {
+            match Self::open_directory(root, name) {
                 Err(FilesError::NotFound { .. }) if tries > 0 => tries -= 1,
                 opened => break opened?,
             }
         };
         dir.remove_all(TREE)?;
         Ok(Self {
-            root: root.again()?,
+            root: root.try_clone()?,
             name: name.to_owned(),
             dir,
             manifest,
@@ -78,10 +78,10 @@ impl Stage {
         })
     }
 
-    fn open_folder(root: &Dir, name: &str) -> Result<Dir, FilesError> {
-        let partials = root.make_folder(PARTIALS, 0o700)?;
+    fn open_directory(root: &Dir, name: &str) -> Result<Dir, FilesError> {
+        let partials = root.create_dir(PARTIALS, 0o700)?;
         evict(&partials, name)?;
-        let dir = partials.make_folder(name, 0o700)?;
+        let dir = partials.create_dir(name, 0o700)?;
         dir.lock()?;
         Ok(dir)
     }
@@ -109,7 +109,7 @@ impl Stage {
     pub(super) fn scan(&mut self, budget: u64) -> Result<bool, FilesError> {
         let mut left = budget;
         while !self.is_scanned {
-            let Some(entry) = self.cursor.present(&self.manifest) else {
+            let Some(entry) = self.cursor.current(&self.manifest) else {
                 self.is_scanned = true;
                 break;
             };
@@ -140,9 +140,9 @@ impl Stage {
             }
         }
         let Some(file) = &mut self.file else { return Err(FilesError::OutOfTurn) };
-        let there = file.metadata().at(&number)?.len();
-        let mut buffer = vec![0; HASH_BYTES.min(usize::try_from(there).unwrap_or(usize::MAX)).max(1)];
-        while there <= entry.bytes() && self.cursor.within() < there {
+        let staged_bytes = file.metadata().at(&number)?.len();
+        let mut buffer = vec![0; HASH_BYTES.min(usize::try_from(staged_bytes).unwrap_or(usize::MAX)).max(1)];
+        while staged_bytes <= entry.bytes() && self.cursor.within() < staged_bytes {
             if *left == 0 {
                 return Ok(false);
             }
@@ -153,14 +153,14 @@ impl Stage {
             self.cursor.feed(&buffer[..read]);
             *left = left.saturating_sub(read as u64);
         }
-        let is_whole = self.cursor.within() == entry.bytes() && there == entry.bytes();
-        if is_whole && is_right(&self.cursor, entry) {
+        let is_complete = self.cursor.within() == entry.bytes() && staged_bytes == entry.bytes();
+        if is_complete && hash_matches(&self.cursor, entry) {
             self.finish_file(entry)?;
             return Ok(true);
         }
         self.is_scanned = true;
-        if is_whole || self.cursor.within() != there {
-            self.begin_file_again()?;
+        if is_complete || self.cursor.within() != staged_bytes {
+            self.restart_file()?;
         }
         Ok(true)
     }
@@ -176,8 +176,8 @@ impl Stage {
         }
     }
 
-    fn begin_file_again(&mut self) -> Result<(), FilesError> {
-        self.cursor.again();
+    fn restart_file(&mut self) -> Result<(), FilesError> {
+        self.cursor.restart_entry();
         self.file = None;
         self.dir.remove_file(&self.cursor.index().to_string())
     }
@@ -205,7 +205,7 @@ impl Stage {
     /// is discarded.
     pub(super) fn write(&mut self, mut bytes: &[u8]) -> Result<(), FilesError> {
         loop {
-            let Some(entry) = self.cursor.present(&self.manifest).cloned() else {
+            let Some(entry) = self.cursor.current(&self.manifest).cloned() else {
                 let why = "more bytes arrived than it declares".to_owned();
                 return if bytes.is_empty() { Ok(()) } else { Err(FilesError::List { why }) };
             };
@@ -213,11 +213,11 @@ impl Stage {
                 self.cursor.next(true);
                 continue;
             }
-            let room = usize::try_from(entry.bytes() - self.cursor.within()).unwrap_or(usize::MAX);
-            if bytes.is_empty() && room > 0 {
+            let remaining = usize::try_from(entry.bytes() - self.cursor.within()).unwrap_or(usize::MAX);
+            if bytes.is_empty() && remaining > 0 {
                 return Ok(());
             }
-            let (now, later) = bytes.split_at(room.min(bytes.len()));
+            let (now, later) = bytes.split_at(remaining.min(bytes.len()));
             self.write_file(&entry, now)?;
             bytes = later;
         }
@@ -225,8 +225,8 @@ impl Stage {
 
     fn write_file(&mut self, entry: &Entry, bytes: &[u8]) -> Result<(), FilesError> {
         if self.file.is_none() {
-            let made = self.dir.make_file(&self.cursor.index().to_string());
-            let file = made.map_err(|error| error.about(&entry.path))?;
+            let made = self.dir.create_file(&self.cursor.index().to_string());
+            let file = made.map_err(|error| error.with_path(&entry.path))?;
             file.set_len(0).at(&entry.path)?;
             self.file = Some(file);
         }
@@ -234,7 +234,7 @@ impl Stage {
         write_sparse(file, self.cursor.within(), bytes).at(&entry.path)?;
         self.cursor.feed(bytes);
         if self.cursor.within() == entry.bytes() {
-            if !is_right(&self.cursor, entry) {
+            if !hash_matches(&self.cursor, entry) {
                 return Err(FilesError::Corrupt { path: shown(&entry.path) });
             }
             self.finish_file(entry)?;
@@ -255,10 +255,10 @@ impl Stage {
     }
 
     /// Returns whether all content has been staged.
-    pub(super) fn is_whole(&mut self) -> Result<bool, FilesError> {
+    pub(super) fn is_complete(&mut self) -> Result<bool, FilesError> {
         // An empty write creates any remaining empty files.
         self.write(&[])?;
-        Ok(self.cursor.present(&self.manifest).is_none())
+        Ok(self.cursor.current(&self.manifest).is_none())
     }
 
     /// Moves the staged content to `path`, creating missing parent directories.
@@ -268,10 +268,10 @@ impl Stage {
     /// [`FilesError::Interrupted`] if the content is incomplete. After any other error the staged content is
     /// deleted, and an existing destination directory may contain some of the files, each of them complete.
     pub(super) fn commit(mut self, path: &RelativePath) -> Result<(), FilesError> {
-        if !self.is_whole()? {
+        if !self.is_complete()? {
             return Err(FilesError::Interrupted);
         }
-        let placed = self.place(path);
+        let placed = self.install(path);
         let discarded = self.discard();
         placed.and(discarded)
     }
@@ -279,10 +279,10 @@ impl Stage {
     /// Deletes the staged content.
     pub(super) fn discard(self) -> Result<(), FilesError> {
         self.empty()?;
-        let partials = self.root.folder(PARTIALS)?;
-        partials.remove_folder(&self.name)?;
+        let partials = self.root.open_dir(PARTIALS)?;
+        partials.remove_dir(&self.name)?;
         // This fails if another copy still has a stage there.
-        let _ = self.root.remove_folder(PARTIALS);
+        let _ = self.root.remove_dir(PARTIALS);
         Ok(())
     }
 }
@@ -314,7 +314,7 @@ fn write_sparse(file: &mut File, within: u64, bytes: &[u8]) -> io::Result<()> {
 }
 
 /// Returns whether the current file matches its hash in the manifest, if the manifest has one.
-fn is_right(cursor: &Cursor, entry: &Entry) -> bool {
+fn hash_matches(cursor: &Cursor, entry: &Entry) -> bool {
     match entry.kind {
         EntryKind::File { blake3: Some(expected), .. } => cursor.prefix() == expected,
         EntryKind::File { blake3: None, .. } | EntryKind::Folder => true,
@@ -327,20 +327,20 @@ fn evict(partials: &Dir, wanted: &str) -> Result<(), FilesError> {
     if names.len() < PARTIALS_MAX || names.iter().any(|name| name.text == wanted) {
         return Ok(());
     }
-    let mut folders = Vec::new();
+    let mut directories = Vec::new();
     for name in names {
-        if let Ok(folder) = partials.folder(&name.text)
-            && folder.lock().is_ok()
+        if let Ok(directory) = partials.open_dir(&name.text)
+            && directory.lock().is_ok()
         {
-            folders.push((folder.changed_at()?, name.text, folder));
+            directories.push((directory.changed_at()?, name.text, directory));
         }
     }
-    folders.sort_by(|one, other| (one.0, &one.1).cmp(&(other.0, &other.1)));
-    let surplus = (folders.len() + 1).saturating_sub(PARTIALS_MAX);
-    for (_, name, folder) in folders.into_iter().take(surplus) {
+    directories.sort_by(|one, other| (one.0, &one.1).cmp(&(other.0, &other.1)));
+    let surplus = (directories.len() + 1).saturating_sub(PARTIALS_MAX);
+    for (_, name, directory) in directories.into_iter().take(surplus) {
         tracing::info!(name, "deleting the oldest interrupted transfer to make space for newer ones");
         partials.remove_all(&name)?;
-        drop(folder);
+        drop(directory);
     }
     Ok(())
 }

@@ -9,21 +9,21 @@ use std::path::Path;
 use proptest::prelude::*;
 use tempfile::TempDir;
 
-use super::super::arrival::Arrival;
+use super::super::incoming::Incoming;
 use super::super::manifest::Limits;
 use super::super::source::Source;
 use super::*;
 
 /// A test's temporary source and destination directories.
-struct Two {
+struct Fixture {
     temp: TempDir,
 }
 
-impl Two {
+impl Fixture {
     fn new(files: &BTreeMap<&str, Vec<u8>>) -> Self {
         let temp = tempfile::tempdir().unwrap();
-        for folder in ["from", "to", "from/top", "from/top/a", "from/top/a/b", "from/top/empty"] {
-            fs::create_dir(temp.path().join(folder)).unwrap();
+        for directory in ["from", "to", "from/top", "from/top/a", "from/top/a/b", "from/top/empty"] {
+            fs::create_dir(temp.path().join(directory)).unwrap();
         }
         for (name, bytes) in files {
             let path = temp.path().join("from/top").join(name);
@@ -33,13 +33,13 @@ impl Two {
         Self { temp }
     }
 
-    fn source_as_it_is(&self, path: &str) -> Source {
+    fn unhashed_source(&self, path: &str) -> Source {
         let from = Dir::open(&self.temp.path().join("from")).unwrap();
         Source::open(&from, &RelativePath::parse(path).unwrap(), Limits::NONE).unwrap()
     }
 
     fn source(&self, path: &str) -> Source {
-        let mut source = self.source_as_it_is(path);
+        let mut source = self.unhashed_source(path);
         source.hash_through(u64::MAX, u64::MAX).unwrap();
         source
     }
@@ -76,7 +76,7 @@ fn files(top: &Path) -> BTreeMap<String, (u32, Vec<u8>)> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
     #[test]
-    fn what_is_staged_in_pieces_is_what_was_read(
+    fn staged_content_equals_source(
         sizes in prop::collection::vec(0..40_usize, 4),
         pieces in prop::collection::vec((0..25_usize, prop::bool::weighted(0.2)), 0..16),
         budget in 1..50_u64,
@@ -84,86 +84,86 @@ proptest! {
     ) {
         let names = ["a/b/one", "a/two", "empty.txt", "z"];
         let content = |at: usize| (0..sizes[at]).map(|byte| (byte * 7 + at) as u8).collect::<Vec<u8>>();
-        let two = Two::new(&names.iter().enumerate().map(|(at, name)| (*name, content(at))).collect());
-        let mut source = two.source("top");
+        let fixture = Fixture::new(&names.iter().enumerate().map(|(at, name)| (*name, content(at))).collect());
+        let mut source = fixture.source("top");
         let manifest = if is_hashed { announced(&source) } else { source.manifest().clone() };
-        let mut unread = two.source_as_it_is("top");
-        let mut stage = two.stage(&manifest).unwrap();
+        let mut unread = fixture.unhashed_source("top");
+        let mut stage = fixture.stage(&manifest).unwrap();
         while !stage.scan(budget).unwrap() {}
         prop_assert_eq!(stage.offset(), 0);
         for (length, breaks_off) in pieces {
             let before = stage.offset();
-            let ours = stage.cursor().so_far(&manifest);
-            prop_assert_eq!(ours, source.so_far(before).unwrap(), "the digest matches an already hashed source");
-            prop_assert_eq!(ours, unread.so_far(before).unwrap(), "the digest matches a source that is not hashed yet");
+            let ours = stage.cursor().prefix_digest(&manifest);
+            prop_assert_eq!(ours, source.prefix_digest(before).unwrap(), "the digest matches an already hashed source");
+            prop_assert_eq!(ours, unread.prefix_digest(before).unwrap(), "the digest matches a source that is not hashed yet");
             stage.write(&source.read(before, length).unwrap()).unwrap();
             let offset = stage.offset();
             prop_assert_eq!(offset, manifest.bytes().min(before + length as u64));
-            prop_assert!(!two.to("new").exists(), "the destination does not exist before the commit");
+            prop_assert!(!fixture.to("new").exists(), "the destination does not exist before the commit");
             if breaks_off {
                 drop(stage);
-                stage = two.stage(&manifest).unwrap();
+                stage = fixture.stage(&manifest).unwrap();
                 while !stage.scan(budget).unwrap() {}
                 prop_assert_eq!(stage.offset(), offset);
                 prop_assert_eq!(stage.resumed_bytes(), offset);
             }
         }
         stage.write(&source.read(stage.offset(), usize::MAX).unwrap()).unwrap();
-        prop_assert!(stage.is_whole().unwrap());
+        prop_assert!(stage.is_complete().unwrap());
         stage.commit(&RelativePath::parse("new/place").unwrap()).unwrap();
-        prop_assert_eq!(files(&two.to("new/place")), files(&two.temp.path().join("from/top")));
-        prop_assert!(!two.to(PARTIALS).exists());
+        prop_assert_eq!(files(&fixture.to("new/place")), files(&fixture.temp.path().join("from/top")));
+        prop_assert!(!fixture.to(PARTIALS).exists());
     }
 }
 
 /// A source that resumes from an earlier offset still hashes each byte exactly once.
 #[test]
-fn pieces_that_overlap_are_hashed_once() {
-    let two = Two::new(&BTreeMap::from([("a/one", vec![1; 10]), ("z", (0..30).collect())]));
-    let mut source = two.source_as_it_is("top");
+fn overlapping_reads_are_hashed_once() {
+    let fixture = Fixture::new(&BTreeMap::from([("a/one", vec![1; 10]), ("z", (0..30).collect())]));
+    let mut source = fixture.unhashed_source("top");
     source.piece(0, 24).unwrap();
     let mut at = 10;
     while at < source.manifest().bytes() {
         at += source.piece(at, 8).unwrap().len() as u64;
     }
     source.piece(at, 1).unwrap();
-    assert_eq!(source.cursor().digests(), two.source("top").cursor().digests());
+    assert_eq!(source.cursor().digests(), fixture.source("top").cursor().digests());
 }
 
-fn one_file() -> (Two, Manifest) {
-    let two = Two::new(&BTreeMap::from([("f", b"0123456789".to_vec())]));
-    let manifest = announced(&two.source("top/f"));
-    (two, manifest)
+fn one_file() -> (Fixture, Manifest) {
+    let fixture = Fixture::new(&BTreeMap::from([("f", b"0123456789".to_vec())]));
+    let manifest = announced(&fixture.source("top/f"));
+    (fixture, manifest)
 }
 
 #[test]
-fn what_is_not_what_was_announced_is_found() {
-    let (two, manifest) = one_file();
-    let mut stage = two.stage(&manifest).unwrap();
+fn content_that_differs_from_manifest_is_rejected() {
+    let (fixture, manifest) = one_file();
+    let mut stage = fixture.stage(&manifest).unwrap();
     assert!(stage.scan(u64::MAX).unwrap());
     stage.write(b"01234").unwrap();
-    assert!(!stage.is_whole().unwrap());
+    assert!(!stage.is_complete().unwrap());
     assert_eq!(stage.write(b"x6789"), Err(FilesError::Corrupt { path: String::new() }));
     drop(stage);
     // A later transfer does not resume from the corrupt data.
-    let mut stage = two.stage(&manifest).unwrap();
+    let mut stage = fixture.stage(&manifest).unwrap();
     assert!(stage.scan(u64::MAX).unwrap());
     assert_eq!(stage.offset(), 0);
     stage.write(b"0123456789").unwrap();
     assert!(matches!(stage.write(b"more"), Err(FilesError::List { .. })));
     stage.commit(&RelativePath::parse("f").unwrap()).unwrap();
-    assert_eq!(fs::read(two.to("f")).unwrap(), b"0123456789");
+    assert_eq!(fs::read(fixture.to("f")).unwrap(), b"0123456789");
 }
 
 #[test]
-fn what_is_not_whole_is_not_put_in_its_place() {
-    let (two, manifest) = one_file();
-    let mut stage = two.stage(&manifest).unwrap();
+fn incomplete_stage_is_not_committed() {
+    let (fixture, manifest) = one_file();
+    let mut stage = fixture.stage(&manifest).unwrap();
     stage.scan(u64::MAX).unwrap();
     stage.write(b"01234").unwrap();
     assert_eq!(stage.commit(&RelativePath::parse("f").unwrap()), Err(FilesError::Interrupted));
-    assert!(!two.to("f").exists());
-    let mut stage = two.stage(&manifest).unwrap();
+    assert!(!fixture.to("f").exists());
+    let mut stage = fixture.stage(&manifest).unwrap();
     stage.scan(u64::MAX).unwrap();
     assert_eq!(stage.offset(), 5, "the partial content is kept");
     stage.restart().unwrap();
@@ -171,40 +171,40 @@ fn what_is_not_whole_is_not_put_in_its_place() {
 }
 
 #[test]
-fn a_file_that_grew_too_long_begins_anew() {
-    let (two, manifest) = one_file();
-    let mut stage = two.stage(&manifest).unwrap();
+fn oversized_staged_file_is_restarted() {
+    let (fixture, manifest) = one_file();
+    let mut stage = fixture.stage(&manifest).unwrap();
     stage.scan(u64::MAX).unwrap();
     stage.write(b"01234").unwrap();
-    let staged = two.to(PARTIALS).join(manifest.stage_name(&[])).join("0");
+    let staged = fixture.to(PARTIALS).join(manifest.stage_name(&[])).join("0");
     drop(stage);
     fs::write(staged, b"0123456789 and more").unwrap();
-    let mut stage = two.stage(&manifest).unwrap();
+    let mut stage = fixture.stage(&manifest).unwrap();
     stage.scan(u64::MAX).unwrap();
     assert_eq!(stage.offset(), 0);
 }
 
 #[test]
-fn nobody_else_has_what_somebody_has() {
-    let (two, manifest) = one_file();
-    let stage = two.stage(&manifest).unwrap();
-    assert_eq!(two.stage(&manifest).unwrap_err(), FilesError::InUse);
+fn stage_is_locked_exclusively() {
+    let (fixture, manifest) = one_file();
+    let stage = fixture.stage(&manifest).unwrap();
+    assert_eq!(fixture.stage(&manifest).unwrap_err(), FilesError::InUse);
     drop(stage);
-    assert!(two.stage(&manifest).is_ok());
+    assert!(fixture.stage(&manifest).is_ok());
 }
 
 #[test]
-fn a_link_where_something_is_staged_is_not_followed() {
-    let (two, manifest) = one_file();
-    let outside = two.temp.path().join("outside");
+fn symlink_in_stage_is_not_followed() {
+    let (fixture, manifest) = one_file();
+    let outside = fixture.temp.path().join("outside");
     fs::create_dir(&outside).unwrap();
-    std::os::unix::fs::symlink(&outside, two.to(PARTIALS)).unwrap();
+    std::os::unix::fs::symlink(&outside, fixture.to(PARTIALS)).unwrap();
     let refused = FilesError::SymbolicLink { path: PARTIALS.to_owned() };
-    assert_eq!(two.stage(&manifest).unwrap_err(), refused);
-    fs::remove_file(two.to(PARTIALS)).unwrap();
-    let stage = two.stage(&manifest).unwrap();
+    assert_eq!(fixture.stage(&manifest).unwrap_err(), refused);
+    fs::remove_file(fixture.to(PARTIALS)).unwrap();
+    let stage = fixture.stage(&manifest).unwrap();
     fs::write(outside.join("f"), b"outside").unwrap();
-    std::os::unix::fs::symlink(outside.join("f"), two.to(PARTIALS).join(&stage.name).join("0")).unwrap();
+    std::os::unix::fs::symlink(outside.join("f"), fixture.to(PARTIALS).join(&stage.name).join("0")).unwrap();
     let mut stage = stage;
     assert!(matches!(stage.scan(u64::MAX), Err(FilesError::SymbolicLink { .. })));
     assert_eq!(fs::read(outside.join("f")).unwrap(), b"outside");
@@ -213,10 +213,10 @@ fn a_link_where_something_is_staged_is_not_followed() {
 }
 
 #[test]
-fn of_what_broke_off_the_oldest_goes() {
-    let (two, manifest) = one_file();
-    let held = two.stage(&manifest).unwrap();
-    let partials = two.to(PARTIALS);
+fn oldest_partial_copies_are_evicted() {
+    let (fixture, manifest) = one_file();
+    let held = fixture.stage(&manifest).unwrap();
+    let partials = fixture.to(PARTIALS);
     let named = |number: usize| partials.join(format!("{number:03}"));
     for number in 0..PARTIALS_MAX + 10 {
         fs::create_dir(named(number)).unwrap();
@@ -226,7 +226,7 @@ fn of_what_broke_off_the_oldest_goes() {
         fs::File::open(named(number)).unwrap().set_times(time).unwrap();
     }
     let other = Manifest::new(manifest.entries().to_vec(), Limits::NONE).unwrap();
-    let to = Dir::open(&two.to("")).unwrap();
+    let to = Dir::open(&fixture.to("")).unwrap();
     let _other = Stage::open(&to, "another", other).unwrap();
     assert!(!named(0).exists() && !named(10).exists());
     assert!(named(11).exists() && named(PARTIALS_MAX + 9).exists());
@@ -234,33 +234,33 @@ fn of_what_broke_off_the_oldest_goes() {
 }
 
 #[test]
-fn a_source_that_changes_is_found() {
-    let two = Two::new(&BTreeMap::from([("f", vec![1; 3_000_000]), ("g", vec![2; 10])]));
-    let path = two.temp.path().join("from/top/f");
-    let mut source = two.source("top");
+fn changed_source_is_detected() {
+    let fixture = Fixture::new(&BTreeMap::from([("f", vec![1; 3_000_000]), ("g", vec![2; 10])]));
+    let path = fixture.temp.path().join("from/top/f");
+    let mut source = fixture.source("top");
     source.read(0, 100).unwrap();
     fs::write(&path, vec![3; 3_000_000]).unwrap();
     assert!(matches!(source.read(100, 100), Err(FilesError::Changed { .. })));
-    let mut source = two.source("top");
-    let g = two.temp.path().join("from/top/g");
+    let mut source = fixture.source("top");
+    let g = fixture.temp.path().join("from/top/g");
     fs::remove_file(&g).unwrap();
     fs::write(&g, vec![2; 10]).unwrap();
     assert!(matches!(source.read(2_999_990, 100), Err(FilesError::Changed { .. })));
 }
 
 #[test]
-fn what_is_no_file_is_not_read() {
-    let two = Two::new(&BTreeMap::new());
-    let top = two.temp.path().join("from/top");
+fn special_file_is_not_read() {
+    let fixture = Fixture::new(&BTreeMap::new());
+    let top = fixture.temp.path().join("from/top");
     let _socket = std::os::unix::net::UnixListener::bind(top.join("socket")).unwrap();
-    let from = Dir::open(&two.temp.path().join("from")).unwrap();
-    let said = Source::open(&from, &RelativePath::parse("top/socket").unwrap(), Limits::NONE);
-    assert!(matches!(said, Err(FilesError::NotAFile { .. })), "{said:?}");
-    assert_eq!(two.source("top").left_out().count(), 1);
+    let from = Dir::open(&fixture.temp.path().join("from")).unwrap();
+    let result = Source::open(&from, &RelativePath::parse("top/socket").unwrap(), Limits::NONE);
+    assert!(matches!(result, Err(FilesError::NotAFile { .. })), "{result:?}");
+    assert_eq!(fixture.source("top").skipped().count(), 1);
 }
 
 /// Returns all bytes that would be sent for a source.
-fn travelling(source: &mut Source) -> Vec<u8> {
+fn wire_bytes(source: &mut Source) -> Vec<u8> {
     let mut all = Vec::new();
     loop {
         let piece = source.piece(all.len() as u64, 7).unwrap();
@@ -272,63 +272,64 @@ fn travelling(source: &mut Source) -> Vec<u8> {
 }
 
 #[test]
-fn what_is_not_hashed_beforehand_is_compared_at_the_end() {
-    let two = Two::new(&BTreeMap::from([("a/one", vec![1; 30]), ("empty.txt", vec![]), ("z", vec![2; 10])]));
-    let mut source = two.source_as_it_is("top");
+fn trailing_hashes_are_verified_on_commit() {
+    let fixture =
+        Fixture::new(&BTreeMap::from([("a/one", vec![1; 30]), ("empty.txt", vec![]), ("z", vec![2; 10])]));
+    let mut source = fixture.unhashed_source("top");
     let manifest = source.manifest().clone();
-    let good = travelling(&mut source);
+    let good = wire_bytes(&mut source);
     assert_eq!(source.bytes_read(), 40, "the source is read once");
     assert_eq!(good.len(), 40 + 32 * manifest.entries().len());
-    let place = RelativePath::parse("new").unwrap();
-    let arrival = || {
-        let mut stage = two.stage(&manifest).unwrap();
+    let destination = RelativePath::parse("new").unwrap();
+    let incoming = || {
+        let mut stage = fixture.stage(&manifest).unwrap();
         stage.scan(u64::MAX).unwrap();
-        Arrival::new(stage)
+        Incoming::new(stage)
     };
 
-    let mut lacking = arrival();
-    lacking.take(&good[..good.len() - 32]).unwrap();
-    assert_eq!(lacking.commit(&place), Err(FilesError::Corrupt { path: "z".to_owned() }));
-    let mut changed = arrival();
+    let mut lacking = incoming();
+    lacking.write(&good[..good.len() - 32]).unwrap();
+    assert_eq!(lacking.commit(&destination), Err(FilesError::Corrupt { path: "z".to_owned() }));
+    let mut changed = incoming();
     assert_eq!(changed.offset(), 0, "the corrupt content was deleted");
     let mut bad = good.clone();
     bad[0] ^= 1;
-    changed.take(&bad).unwrap();
-    assert_eq!(changed.commit(&place), Err(FilesError::Corrupt { path: "a/one".to_owned() }));
-    let mut longer = arrival();
-    longer.take(&good).unwrap();
-    assert!(matches!(longer.take(b"more"), Err(FilesError::List { .. })));
+    changed.write(&bad).unwrap();
+    assert_eq!(changed.commit(&destination), Err(FilesError::Corrupt { path: "a/one".to_owned() }));
+    let mut longer = incoming();
+    longer.write(&good).unwrap();
+    assert!(matches!(longer.write(b"more"), Err(FilesError::List { .. })));
     longer.discard().unwrap();
-    assert!(!two.to("new").exists());
+    assert!(!fixture.to("new").exists());
 
     // Send in arbitrary chunks, across two calls.
-    let mut first = arrival();
-    first.take(&good[..35]).unwrap();
+    let mut first = incoming();
+    first.write(&good[..35]).unwrap();
     drop(first);
-    let mut second = arrival();
+    let mut second = incoming();
     assert_eq!(
         (second.offset(), second.place().so_far),
-        (35, two.source_as_it_is("top").so_far(35).unwrap())
+        (35, fixture.unhashed_source("top").prefix_digest(35).unwrap())
     );
     for byte in &good[35..] {
-        second.take(std::slice::from_ref(byte)).unwrap();
+        second.write(std::slice::from_ref(byte)).unwrap();
     }
-    let receipt = second.commit(&place).unwrap();
+    let receipt = second.commit(&destination).unwrap();
     assert_eq!((receipt.files, receipt.bytes, receipt.resumed_bytes), (3, 40, 35));
     assert_eq!(receipt.blake3, announced(&source).digest());
-    assert_eq!(files(&two.to("new")), files(&two.temp.path().join("from/top")));
+    assert_eq!(files(&fixture.to("new")), files(&fixture.temp.path().join("from/top")));
 }
 
 /// Returns whether this process is unprivileged. Root ignores file modes, so as root this reruns `test` as
 /// `nobody` and returns `false`.
-fn is_nobody(test: &str) -> bool {
+fn ensure_unprivileged(test: &str) -> bool {
     const NOBODY: u32 = 65_534;
     if fs::metadata("/proc/self").unwrap().uid() != 0 {
         return true;
     }
-    let folder = tempfile::tempdir().unwrap();
-    fs::set_permissions(&folder, fs::Permissions::from_mode(0o755)).unwrap();
-    let (program, own) = (folder.path().join("test"), folder.path().join("own"));
+    let directory = tempfile::tempdir().unwrap();
+    fs::set_permissions(&directory, fs::Permissions::from_mode(0o755)).unwrap();
+    let (program, own) = (directory.path().join("test"), directory.path().join("own"));
     fs::copy(std::env::current_exe().unwrap(), &program).unwrap();
     fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
     fs::create_dir(&own).unwrap();
@@ -337,10 +338,10 @@ fn is_nobody(test: &str) -> bool {
     let mut command = std::process::Command::new(program);
     command.args(["--exact", &name]).env("TMPDIR", &own).current_dir(&own).uid(NOBODY).gid(NOBODY);
     let output = command.output().unwrap();
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
+    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(
-        output.status.success() && said.contains("1 passed"),
-        "{said}{}",
+        output.status.success() && stdout.contains("1 passed"),
+        "{stdout}{}",
         String::from_utf8_lossy(&output.stderr)
     );
     false
@@ -351,45 +352,45 @@ fn set_mode(path: &Path, mode: u32) {
 }
 
 #[test]
-fn what_is_read_only_is_gone_on_with_and_put_in_its_place() {
-    if !is_nobody("read_only_content_is_resumed_and_installed") {
+fn read_only_content_is_resumed_and_installed() {
+    if !ensure_unprivileged("read_only_content_is_resumed_and_installed") {
         return;
     }
-    let two = Two::new(&BTreeMap::from([("a/one", b"0123".to_vec()), ("z", b"4567".to_vec())]));
-    let top = two.temp.path().join("from/top");
+    let fixture = Fixture::new(&BTreeMap::from([("a/one", b"0123".to_vec()), ("z", b"4567".to_vec())]));
+    let top = fixture.temp.path().join("from/top");
     set_mode(&top.join("a/one"), 0o444);
-    ["a/b", "a", "empty", ""].iter().for_each(|folder| set_mode(&top.join(folder), 0o555));
-    let manifest = announced(&two.source("top"));
-    let mut stage = two.stage(&manifest).unwrap();
+    ["a/b", "a", "empty", ""].iter().for_each(|directory| set_mode(&top.join(directory), 0o555));
+    let manifest = announced(&fixture.source("top"));
+    let mut stage = fixture.stage(&manifest).unwrap();
     assert!(stage.scan(u64::MAX).unwrap());
     stage.write(b"01234").unwrap();
     drop(stage);
-    let mut stage = two.stage(&manifest).unwrap();
+    let mut stage = fixture.stage(&manifest).unwrap();
     assert!(stage.scan(u64::MAX).unwrap());
     assert_eq!(stage.resumed_bytes(), 5);
     stage.write(b"567").unwrap();
     stage.commit(&RelativePath::parse("new").unwrap()).unwrap();
-    assert_eq!(files(&two.to("new")), files(&top));
-    assert!(!two.to(PARTIALS).exists());
+    assert_eq!(files(&fixture.to("new")), files(&top));
+    assert!(!fixture.to(PARTIALS).exists());
     // Copy again, over the now read-only destination.
-    let mut stage = two.stage(&manifest).unwrap();
+    let mut stage = fixture.stage(&manifest).unwrap();
     assert!(stage.scan(u64::MAX).unwrap());
     stage.write(b"01234567").unwrap();
     stage.commit(&RelativePath::parse("new").unwrap()).unwrap();
-    assert_eq!(files(&two.to("new")), files(&top));
+    assert_eq!(files(&fixture.to("new")), files(&top));
     // Make the directories writable so that the temporary directory can be removed.
-    for top in [top, two.to("new")] {
-        ["", "a", "a/b", "empty"].iter().for_each(|folder| set_mode(&top.join(folder), 0o755));
+    for top in [top, fixture.to("new")] {
+        ["", "a", "a/b", "empty"].iter().for_each(|directory| set_mode(&top.join(directory), 0o755));
     }
 }
 
 #[test]
-fn a_folder_that_may_not_be_written_is_removed() {
-    if !is_nobody("read_only_directory_is_removed") {
+fn read_only_directory_is_removed() {
+    if !ensure_unprivileged("read_only_directory_is_removed") {
         return;
     }
-    let two = Two::new(&BTreeMap::from([("a/one", b"1".to_vec())]));
-    set_mode(&two.temp.path().join("from/top/a"), 0o555);
-    Dir::open(&two.temp.path().join("from")).unwrap().remove_all("top").unwrap();
-    assert!(!two.temp.path().join("from/top").exists());
+    let fixture = Fixture::new(&BTreeMap::from([("a/one", b"1".to_vec())]));
+    set_mode(&fixture.temp.path().join("from/top/a"), 0o555);
+    Dir::open(&fixture.temp.path().join("from")).unwrap().remove_all("top").unwrap();
+    assert!(!fixture.temp.path().join("from/top").exists());
 }

@@ -7,8 +7,8 @@ use phalanx_base::Entropy;
 use phalanx_jobs::{JobHandler, RequestContext};
 
 use super::class::{Kv, KvError, KvReply, KvRequest};
+use super::directory::Directory;
 use super::error::{KvDiskError, KvOpenError};
-use super::folder::Folder;
 use super::limits::KvLimits;
 use super::table::Table;
 
@@ -19,13 +19,13 @@ pub struct KvStore {
     /// The in-memory table. Locked for one operation at a time and never across an await.
     table: Arc<Mutex<Table>>,
     /// The directory that persists the store, if any. Locked for the duration of each change.
-    folder: Option<Arc<tokio::sync::Mutex<Folder>>>,
+    directory: Option<Arc<tokio::sync::Mutex<Directory>>>,
 }
 
 /// The failure of a change to a persistent store.
-enum Refused {
+enum ChangeError {
     /// The store rejected the change, and the caller can correct it.
-    Own(KvError),
+    Rejected(KvError),
     /// The disk operation failed.
     Disk(KvDiskError),
 }
@@ -34,7 +34,7 @@ impl KvStore {
     /// Creates an empty in-memory store. `entropy` generates the instance identifier used in versions.
     #[must_use]
     pub fn new(limits: KvLimits, entropy: &dyn Entropy) -> Self {
-        Self::over(Table::new(limits.within_ceilings(), entropy.bits64()), None)
+        Self::from_parts(Table::new(limits.within_ceilings(), entropy.bits64()), None)
     }
 
     /// Opens a store that is persisted in a directory and loads its contents. The directory is created if
@@ -52,13 +52,13 @@ impl KvStore {
         entropy: &dyn Entropy,
     ) -> Result<Self, KvOpenError> {
         let mut table = Table::new(limits.within_ceilings(), entropy.bits64());
-        let folder = Folder::open(folder.into(), |key, value| table.set(key, value.into()))?;
-        Ok(Self::over(table, Some(folder)))
+        let folder = Directory::open(folder.into(), |key, value| table.set(key, value.into()))?;
+        Ok(Self::from_parts(table, Some(folder)))
     }
 
-    fn over(table: Table, folder: Option<Folder>) -> Self {
-        let folder = folder.map(|folder| Arc::new(tokio::sync::Mutex::new(folder)));
-        Self { table: Arc::new(Mutex::new(table)), folder }
+    fn from_parts(table: Table, directory: Option<Directory>) -> Self {
+        let directory = directory.map(|directory| Arc::new(tokio::sync::Mutex::new(directory)));
+        Self { table: Arc::new(Mutex::new(table)), directory }
     }
 }
 
@@ -66,7 +66,7 @@ fn lock(table: &Mutex<Table>) -> MutexGuard<'_, Table> {
     table.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn answer(table: &mut Table, request: KvRequest) -> Result<KvReply, KvError> {
+fn apply(table: &mut Table, request: KvRequest) -> Result<KvReply, KvError> {
     match request {
         KvRequest::Get { key } => Ok(KvReply::Value(table.get(&key))),
         KvRequest::Put { key, value, condition } => table.put(&key, value, condition).map(KvReply::Put),
@@ -80,40 +80,44 @@ fn answer(table: &mut Table, request: KvRequest) -> Result<KvReply, KvError> {
 
 /// Applies a change to the directory and then to the table, so that readers see only what a restart would
 /// find. The caller must exclude other changes.
-fn change(table: &Mutex<Table>, folder: &Folder, request: KvRequest) -> Result<KvReply, Refused> {
-    let kept = match &request {
+fn apply_persistent(
+    table: &Mutex<Table>,
+    directory: &Directory,
+    request: KvRequest,
+) -> Result<KvReply, ChangeError> {
+    let persisted = match &request {
         KvRequest::Put { key, value, condition } => {
-            lock(table).may_put(key, value, *condition).map_err(Refused::Own)?;
-            folder.keep(key, value)
+            lock(table).check_put(key, value, *condition).map_err(ChangeError::Rejected)?;
+            directory.put(key, value)
         }
-        KvRequest::Delete { key, condition } => match lock(table).may_delete(key, *condition) {
-            Err(error) => return Err(Refused::Own(error)),
+        KvRequest::Delete { key, condition } => match lock(table).check_delete(key, *condition) {
+            Err(error) => return Err(ChangeError::Rejected(error)),
             Ok(false) => return Ok(KvReply::Deleted(false)),
-            Ok(true) => folder.forget(key),
+            Ok(true) => directory.delete(key),
         },
         _ => Ok(()),
     };
-    if let Err(refused @ KvDiskError::Refused(_)) = kept {
-        return Err(Refused::Disk(refused));
+    if let Err(refused @ KvDiskError::Refused(_)) = persisted {
+        return Err(ChangeError::Disk(refused));
     }
-    let reply = answer(&mut lock(table), request).map_err(Refused::Own)?;
-    kept.map(|()| reply).map_err(Refused::Disk)
+    let reply = apply(&mut lock(table), request).map_err(ChangeError::Rejected)?;
+    persisted.map(|()| reply).map_err(ChangeError::Disk)
 }
 
 impl JobHandler<Kv> for KvStore {
     async fn request(&self, cx: RequestContext, request: KvRequest) -> Result<KvReply, KvError> {
         let is_change = matches!(request, KvRequest::Put { .. } | KvRequest::Delete { .. });
-        let Some(folder) = self.folder.as_ref().filter(|_| is_change) else {
-            return answer(&mut lock(&self.table), request);
+        let Some(directory) = self.directory.as_ref().filter(|_| is_change) else {
+            return apply(&mut lock(&self.table), request);
         };
         // Take the lock asynchronously, so that waiting changes do not occupy threads.
-        let (folder, table) = (folder.clone().lock_owned().await, self.table.clone());
+        let (directory, table) = (directory.clone().lock_owned().await, self.table.clone());
         // The blocking work completes even if the caller goes away.
-        let changed = cx.blocking(move || change(&table, &folder, request)).await;
+        let changed = cx.blocking(move || apply_persistent(&table, &directory, request)).await;
         match changed {
             Ok(Ok(reply)) => Ok(reply),
-            Ok(Err(Refused::Own(error))) => Err(error),
-            Ok(Err(Refused::Disk(error))) => cx.refuse_because(error.to_string()).await,
+            Ok(Err(ChangeError::Rejected(error))) => Err(error),
+            Ok(Err(ChangeError::Disk(error))) => cx.refuse_because(error.to_string()).await,
             Err(panicked) => cx.refuse_because(panicked.to_string()).await,
         }
     }

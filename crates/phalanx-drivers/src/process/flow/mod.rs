@@ -24,7 +24,7 @@ pub(super) use serve::{refuse, serve};
 
 /// The size limit of one transfer, and therefore of the unconfirmed output that a worker retains. Allows
 /// about 30 MB/s at a round-trip time of 100 ms.
-const TURN_BYTES_MAX: u64 = 4 << 20;
+const TRANSFER_BYTES_MAX: u64 = 4 << 20;
 
 /// The pseudo environment variable that marks a program as attached. The serialized [`Run`] is the same in
 /// all versions. No real variable can have this name, so workers of version 0.1.0 and 0.1.1 reject the run as
@@ -57,12 +57,12 @@ const NOTE_VERSION: u8 = 1;
 
 /// A reader's request for output, sent as the note of a fetch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-struct Wanted {
+struct ReadRequest {
     /// The position to read from. Confirms everything before it.
     from: u64,
 }
 
-impl Wanted {
+impl ReadRequest {
     fn to_note(self) -> Vec<u8> {
         let mut note = vec![NOTE_VERSION];
         note.extend(postcard::to_stdvec(&self).unwrap_or_default());
@@ -90,10 +90,10 @@ mod tests {
     /// Workers and readers of adjacent versions exchange this format.
     #[test]
     fn the_wire_format_is_pinned() {
-        assert_eq!(Wanted { from: 300 }.to_note(), [1, 0xac, 0x02]);
-        assert_eq!(Wanted::from_note(&[1, 0xac, 0x02]), Some(Wanted { from: 300 }));
+        assert_eq!(ReadRequest { from: 300 }.to_note(), [1, 0xac, 0x02]);
+        assert_eq!(ReadRequest::from_note(&[1, 0xac, 0x02]), Some(ReadRequest { from: 300 }));
         assert_eq!(
-            (Wanted::from_note(&[2, 0]), Wanted::from_note(&[]), Wanted::from_note(&[1])),
+            (ReadRequest::from_note(&[2, 0]), ReadRequest::from_note(&[]), ReadRequest::from_note(&[1])),
             (None, None, None)
         );
         let end = End { exit: Exit::Signal(9), stdout_bytes: 300, stderr_bytes: 1 };

@@ -26,7 +26,7 @@ impl Outlet {
 
     /// Calls `note`, then writes a chunk of output, blocking while the pipe is full. Both happen under one
     /// lock, so the order across streams matches the log. Does not block if the reader is gone.
-    pub(in crate::process) fn pass(&self, stream: Stream, bytes: &[u8], note: impl FnOnce()) {
+    pub(in crate::process) fn send(&self, stream: Stream, bytes: &[u8], note: impl FnOnce()) {
         let mut pipe = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         note();
         write(&mut pipe, &record(stream.into(), bytes));

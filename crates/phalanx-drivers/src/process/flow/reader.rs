@@ -6,15 +6,15 @@ use bytes::Bytes;
 use phalanx_jobs::{Fetch, Reason, TaskHandle, TransferError};
 use tokio::time::{Instant, sleep};
 
-use super::record::{Malformed, Piece, Records};
-use super::{End, Wanted};
+use super::record::{Decoder, Malformed, Piece};
+use super::{End, ReadRequest};
 use crate::process::class::{Chunk, Exit, Process};
 
 /// How long to keep retrying while links and owners change.
-const PATIENCE: Duration = Duration::from_secs(30);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The delay between retries.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// An error from reading the output of an attached program.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -43,7 +43,7 @@ pub enum OutputError {
 }
 
 /// Returns whether a retry may succeed, because links and owners change.
-fn may_pass(error: &TransferError) -> bool {
+fn is_transient(error: &TransferError) -> bool {
     match error {
         TransferError::LinkLost => true,
         TransferError::Refused(reason) => matches!(
@@ -71,17 +71,17 @@ impl From<Malformed> for OutputError {
 pub struct Output {
     task: TaskHandle<Process>,
     fetch: Option<Fetch>,
-    records: Records,
+    records: Decoder,
     /// The received bytes that have not been decoded yet.
     bytes: Bytes,
     counts: [u64; 2],
     end: Option<End>,
     notice: Option<String>,
     /// Whether the notice has been recorded. Every transfer repeats it.
-    was_noticed: bool,
+    has_seen_notice: bool,
     /// When the link was lost, if nothing has been received since.
     lost_since: Option<Instant>,
-    is_over: bool,
+    is_done: bool,
 }
 
 impl Output {
@@ -89,14 +89,14 @@ impl Output {
         Self {
             task,
             fetch: None,
-            records: Records::default(),
+            records: Decoder::default(),
             bytes: Bytes::new(),
             counts: [0; 2],
             end: None,
             notice: None,
-            was_noticed: false,
+            has_seen_notice: false,
             lost_since: None,
-            is_over: false,
+            is_done: false,
         }
     }
 
@@ -120,7 +120,7 @@ impl Output {
     ///
     /// Yields an [`OutputError`] once if the output is incomplete, and `None` afterwards.
     pub async fn next(&mut self) -> Option<Result<Chunk, OutputError>> {
-        while !self.is_over {
+        while !self.is_done {
             match self.piece().await {
                 Ok(Some(Piece::Output(stream, bytes))) => {
                     let offset = self.received();
@@ -128,9 +128,9 @@ impl Output {
                     return Some(Ok(Chunk { offset, stream, bytes }));
                 }
                 Ok(Some(_)) => {}
-                Ok(None) => self.is_over = true,
+                Ok(None) => self.is_done = true,
                 Err(error) => {
-                    self.is_over = true;
+                    self.is_done = true;
                     return Some(Err(error));
                 }
             }
@@ -161,7 +161,7 @@ impl Output {
             if let Some(piece) = self.records.take(&mut self.bytes)? {
                 match &piece {
                     Piece::Greeting(text)
-                        if !text.is_empty() && !std::mem::replace(&mut self.was_noticed, true) =>
+                        if !text.is_empty() && !std::mem::replace(&mut self.has_seen_notice, true) =>
                     {
                         self.notice = Some(String::from_utf8_lossy(text).into_owned());
                     }
@@ -171,7 +171,7 @@ impl Output {
                 return Ok(Some(piece));
             }
             let Some(fetch) = &mut self.fetch else {
-                self.ask().await?;
+                self.request_more().await?;
                 continue;
             };
             match fetch.next().await {
@@ -191,11 +191,11 @@ impl Output {
     }
 
     /// Starts a fetch from the current position.
-    async fn ask(&mut self) -> Result<(), OutputError> {
-        let wanted = Wanted { from: self.records.place() };
-        match self.task.fetch(wanted.to_note()).await {
+    async fn request_more(&mut self) -> Result<(), OutputError> {
+        let request = ReadRequest { from: self.records.position() };
+        match self.task.fetch(request.to_note()).await {
             Ok(fetch) => {
-                self.records.begin();
+                self.records.begin_transfer();
                 self.fetch = Some(fetch);
                 Ok(())
             }
@@ -215,10 +215,10 @@ impl Output {
             TransferError::LinkLost | TransferError::Refused(_) => {}
         }
         let since = *self.lost_since.get_or_insert_with(Instant::now);
-        if since.elapsed() >= PATIENCE || !may_pass(&error) {
+        if since.elapsed() >= RETRY_TIMEOUT || !is_transient(&error) {
             return Err(OutputError::Lost(error));
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_DELAY).await;
         Ok(())
     }
 

@@ -18,20 +18,20 @@ pub(crate) struct Limit {
 
 /// Reads a page from offset `from`. `end` is the log's end offset, if known. Offsets before it that are
 /// missing on disk are reported as a gap.
-pub(crate) fn read_page(folder: &Path, from: u64, limit: Limit, end: Option<u64>) -> io::Result<Page> {
+pub(crate) fn read_page(directory: &Path, from: u64, limit: Limit, end: Option<u64>) -> io::Result<Page> {
     let mut page = Page { gap: None, chunks: Vec::new(), next: from, state: LogState::GoesOn };
-    let mut room = limit.bytes_max;
-    let firsts = list_segments(folder)?;
+    let mut remaining = limit.bytes_max;
+    let firsts = list_segments(directory)?;
     let behind = firsts.partition_point(|first| *first <= from);
     for first in &firsts[behind.saturating_sub(1)..] {
-        let mut records = match Records::open(&folder.join(segment_name(*first))) {
+        let mut records = match Records::open(&directory.join(segment_name(*first))) {
             Ok(records) => records,
             // The segment was rotated out after the listing. This is a gap, unless the page already has
             // chunks.
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             Err(error) => return Err(error),
         };
-        if !add_records(&mut page, &mut room, limit.chunks_max, *first, &mut records)? {
+        if !add_records(&mut page, &mut remaining, limit.chunks_max, *first, &mut records)? {
             return Ok(page);
         }
     }
@@ -46,9 +46,9 @@ pub(crate) fn read_page(folder: &Path, from: u64, limit: Limit, end: Option<u64>
 }
 
 /// Returns the first offset of each segment, in ascending order.
-fn list_segments(folder: &Path) -> io::Result<Vec<u64>> {
+fn list_segments(directory: &Path) -> io::Result<Vec<u64>> {
     let mut firsts = Vec::new();
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(directory)? {
         firsts.extend(entry?.file_name().to_str().and_then(first_offset));
     }
     firsts.sort_unstable();
@@ -81,7 +81,7 @@ impl Records {
         Ok(parse_header(header).filter(|(_, length)| u64::from(*length) <= self.left))
     }
 
-    fn pass(&mut self, bytes: u64) -> io::Result<()> {
+    fn skip(&mut self, bytes: u64) -> io::Result<()> {
         self.left = self.left.saturating_sub(bytes);
         self.file.seek_relative(i64::try_from(bytes).unwrap_or(i64::MAX))
     }
@@ -95,7 +95,7 @@ impl Records {
 /// Appends a segment's records from `page.next` onwards. Returns whether the page can take more.
 fn add_records(
     page: &mut Page,
-    room: &mut usize,
+    remaining: &mut usize,
     chunks_max: usize,
     first: u64,
     records: &mut Records,
@@ -105,7 +105,7 @@ fn add_records(
         let begins = offset;
         offset += u64::from(length);
         if offset <= page.next {
-            records.pass(length.into())?;
+            records.skip(length.into())?;
             continue;
         }
         if begins > page.next {
@@ -116,13 +116,13 @@ fn add_records(
             page.gap = Some(Gap { from: page.next, to: begins });
             page.next = begins;
         }
-        if *room == 0 || page.chunks.len() == chunks_max {
+        if *remaining == 0 || page.chunks.len() == chunks_max {
             return Ok(false);
         }
-        records.pass(page.next - begins)?;
-        let mut body = vec![0; usize::try_from(offset - page.next).unwrap_or(usize::MAX).min(*room)];
+        records.skip(page.next - begins)?;
+        let mut body = vec![0; usize::try_from(offset - page.next).unwrap_or(usize::MAX).min(*remaining)];
         records.read(&mut body)?;
-        *room -= body.len();
+        *remaining -= body.len();
         let (at, length) = (page.next, body.len() as u64);
         page.chunks.push(Chunk { offset: at, stream, bytes: body.into() });
         page.next += length;
@@ -144,8 +144,8 @@ mod tests {
     const ALL: Limit = Limit { bytes_max: usize::MAX, chunks_max: usize::MAX };
 
     /// Writes chunks whose bytes are derived from their offsets.
-    fn write(folder: &Path, lengths: &[usize]) -> Vec<(Stream, u64)> {
-        let mut log = LogWriter::new(folder.to_owned(), LOG_BYTES_MIN);
+    fn write(directory: &Path, lengths: &[usize]) -> Vec<(Stream, u64)> {
+        let mut log = LogWriter::new(directory.to_owned(), LOG_BYTES_MIN);
         let mut streams = Vec::new();
         for (number, length) in lengths.iter().enumerate() {
             let stream = if number % 3 == 0 { Stream::Stderr } else { Stream::Stdout };
@@ -171,20 +171,20 @@ mod tests {
         /// From any offset and with any page size, a reader sees each stored byte once, in order and on its
         /// stream, and one gap for the rest.
         #[test]
-        fn pages_join_without_a_seam(
+        fn pages_are_contiguous(
             lengths in prop::collection::vec(1..=CHUNK_BYTES_MAX, 1..250),
             start in 0.0..1.0,
             bytes_max in 1_000..200_000_usize,
             chunks_max in 1..20_usize,
         ) {
-            let folder = tempfile::tempdir().unwrap();
-            let streams = write(folder.path(), &lengths);
+            let directory = tempfile::tempdir().unwrap();
+            let streams = write(directory.path(), &lengths);
             let end: u64 = lengths.iter().map(|length| *length as u64).sum();
             let mut next = (start * end as f64) as u64;
             let mut gaps = 0;
             while next < end {
                 let limit = Limit { bytes_max, chunks_max };
-                let page = read_page(folder.path(), next, limit, Some(end)).unwrap();
+                let page = read_page(directory.path(), next, limit, Some(end)).unwrap();
                 prop_assert!(page.next > next, "each page makes progress");
                 if let Some(gap) = page.gap {
                     gaps += 1;
@@ -208,47 +208,47 @@ mod tests {
 
         /// Reading arbitrary bytes never panics.
         #[test]
-        fn any_bytes_are_read(bytes in prop::collection::vec(any::<u8>(), 0..2_000), from in 0..3_000_u64) {
-            let folder = tempfile::tempdir().unwrap();
-            fs::write(folder.path().join(segment_name(7)), bytes).unwrap();
-            read_page(folder.path(), from, ALL, None).unwrap();
+        fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..2_000), from in 0..3_000_u64) {
+            let directory = tempfile::tempdir().unwrap();
+            fs::write(directory.path().join(segment_name(7)), bytes).unwrap();
+            read_page(directory.path(), from, ALL, None).unwrap();
         }
     }
 
     #[test]
-    fn a_record_that_was_cut_short_is_a_gap_once_the_end_is_known() {
-        let folder = tempfile::tempdir().unwrap();
-        write(folder.path(), &[100, 50]);
-        let segment = folder.path().join(segment_name(0));
+    fn truncated_record_is_a_gap_once_the_end_is_known() {
+        let directory = tempfile::tempdir().unwrap();
+        write(directory.path(), &[100, 50]);
+        let segment = directory.path().join(segment_name(0));
         let bytes = fs::read(&segment).unwrap();
         fs::write(&segment, &bytes[..bytes.len() - 1]).unwrap();
-        let page = read_page(folder.path(), 0, ALL, Some(150)).unwrap();
+        let page = read_page(directory.path(), 0, ALL, Some(150)).unwrap();
         assert_eq!((page.gap, page.next, page.chunks.len()), (None, 100, 1));
-        let page = read_page(folder.path(), 100, ALL, None).unwrap();
+        let page = read_page(directory.path(), 100, ALL, None).unwrap();
         assert_eq!((page.gap, page.next), (None, 100), "the record may still be completed");
-        let page = read_page(folder.path(), 100, ALL, Some(150)).unwrap();
+        let page = read_page(directory.path(), 100, ALL, Some(150)).unwrap();
         assert_eq!((page.gap, page.next), (Some(Gap { from: 100, to: 150 }), 150));
     }
 
     /// Skipping matters because segments can be many megabytes.
     #[test]
-    fn what_a_page_does_not_want_is_not_read() {
-        let folder = tempfile::tempdir().unwrap();
-        write(folder.path(), &[CHUNK_BYTES_MAX; 20]);
-        let mut records = Records::open(&folder.path().join(segment_name(0))).unwrap();
+    fn records_are_skipped_by_seeking() {
+        let directory = tempfile::tempdir().unwrap();
+        write(directory.path(), &[CHUNK_BYTES_MAX; 20]);
+        let mut records = Records::open(&directory.path().join(segment_name(0))).unwrap();
         let mut passed = 0;
         while let Some((_, length)) = records.next().unwrap() {
-            records.pass(length.into()).unwrap();
+            records.skip(length.into()).unwrap();
             passed += 1;
         }
         assert!(passed > 1 && records.left == 0, "records skipped: {passed}, bytes left: {}", records.left);
     }
 
     #[test]
-    fn a_reader_beyond_the_end_waits_there() {
-        let folder = tempfile::tempdir().unwrap();
-        write(folder.path(), &[10]);
-        let page = read_page(folder.path(), 99, ALL, Some(10)).unwrap();
+    fn reading_past_the_end_returns_an_empty_page() {
+        let directory = tempfile::tempdir().unwrap();
+        write(directory.path(), &[10]);
+        let page = read_page(directory.path(), 99, ALL, Some(10)).unwrap();
         assert_eq!(page, Page { gap: None, chunks: vec![], next: 99, state: LogState::GoesOn });
     }
 }

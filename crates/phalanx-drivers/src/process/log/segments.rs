@@ -13,7 +13,7 @@ pub(crate) const LOG_BYTES_MIN: u64 = (SEGMENTS_MAX * 8 * (HEADER_BYTES + CHUNK_
 
 /// The position of a new record and the rotation that it causes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct Placement {
     /// The offset of the record's first byte.
     pub(super) offset: u64,
     /// Whether the record starts a new segment, named after `offset`.
@@ -54,19 +54,19 @@ impl Segments {
     }
 
     /// Allocates space for a record with `length` content bytes, at most [`CHUNK_BYTES_MAX`].
-    pub(super) fn append(&mut self, length: u64) -> Place {
+    pub(super) fn append(&mut self, length: u64) -> Placement {
         let record = length + HEADER_BYTES as u64;
         let offset = self.end;
         self.end += length;
         if !self.is_closed && self.last_bytes + record <= self.segment_bytes_max {
             self.last_bytes += record;
-            return Place { offset, begins: false, drops: None };
+            return Placement { offset, begins: false, drops: None };
         }
         let drops = if self.firsts.len() == SEGMENTS_MAX { self.firsts.pop_front() } else { None };
         self.firsts.push_back(offset);
         self.last_bytes = record;
         self.is_closed = false;
-        Place { offset, begins: true, drops }
+        Placement { offset, begins: true, drops }
     }
 
     /// Closes the last segment after a failed write, because nothing after a partial record is readable.
@@ -87,7 +87,7 @@ mod tests {
         /// For any sequence of appends, offsets are contiguous, the size limit holds, and the oldest segment
         /// is dropped first.
         #[test]
-        fn segments_stay_within_the_cap_and_go_oldest_first(
+        fn segments_stay_within_limit_and_rotate_oldest_first(
             bytes_max in LOG_BYTES_MIN..4 * LOG_BYTES_MIN,
             steps in prop::collection::vec((1..=CHUNK_BYTES_MAX as u64, prop::bool::weighted(0.02)), 1..400),
         ) {
@@ -95,16 +95,16 @@ mod tests {
             let mut files: BTreeMap<u64, u64> = BTreeMap::new();
             let mut end = 0;
             for (length, fails) in steps {
-                let place = segments.append(length);
-                prop_assert_eq!(place.offset, end);
+                let placement = segments.append(length);
+                prop_assert_eq!(placement.offset, end);
                 end += length;
                 prop_assert_eq!(segments.end(), end);
-                if let Some(dropped) = place.drops {
+                if let Some(dropped) = placement.drops {
                     prop_assert_eq!(files.pop_first().map(|(first, _)| first), Some(dropped));
                 }
                 let record = length + HEADER_BYTES as u64;
-                if place.begins {
-                    prop_assert_eq!(files.insert(place.offset, record), None);
+                if placement.begins {
+                    prop_assert_eq!(files.insert(placement.offset, record), None);
                 } else {
                     *files.last_entry().unwrap().get_mut() += record;
                 }
@@ -119,7 +119,7 @@ mod tests {
         /// Without write failures, a full log retains at least three quarters of its limit for any record
         /// size.
         #[test]
-        fn a_full_log_is_nearly_full(length in 64..=CHUNK_BYTES_MAX as u64) {
+        fn full_log_retains_most_of_its_limit(length in 64..=CHUNK_BYTES_MAX as u64) {
             let mut segments = Segments::new(LOG_BYTES_MIN);
             let mut first = 0;
             for _ in 0..3 * LOG_BYTES_MIN / length {
@@ -133,11 +133,11 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_that_was_closed_takes_no_more() {
+    fn append_after_close_starts_new_segment() {
         let mut segments = Segments::new(LOG_BYTES_MIN);
         assert!(segments.append(10).begins);
         assert!(!segments.append(10).begins);
         segments.close();
-        assert_eq!(segments.append(10), Place { offset: 20, begins: true, drops: None });
+        assert_eq!(segments.append(10), Placement { offset: 20, begins: true, drops: None });
     }
 }

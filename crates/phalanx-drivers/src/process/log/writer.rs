@@ -12,7 +12,7 @@ use crate::process::class::Stream;
 /// The single writer of a log.
 #[derive(Debug)]
 pub(crate) struct LogWriter {
-    folder: PathBuf,
+    directory: PathBuf,
     segments: Segments,
     last: Option<File>,
     buffer: Vec<u8>,
@@ -20,8 +20,8 @@ pub(crate) struct LogWriter {
 
 impl LogWriter {
     /// Creates the writer of an empty log in an existing directory.
-    pub(crate) fn new(folder: PathBuf, bytes_max: u64) -> Self {
-        Self { folder, segments: Segments::new(bytes_max), last: None, buffer: Vec::new() }
+    pub(crate) fn new(directory: PathBuf, bytes_max: u64) -> Self {
+        Self { directory, segments: Segments::new(bytes_max), last: None, buffer: Vec::new() }
     }
 
     /// Returns the log's end offset.
@@ -32,13 +32,14 @@ impl LogWriter {
     /// Appends a chunk of output and returns its offset. A failed write leaves a gap: its offsets are
     /// consumed, and the next chunk starts a new segment.
     pub(crate) fn append(&mut self, stream: Stream, bytes: &[u8]) -> (u64, io::Result<()>) {
-        let place = self.segments.append(bytes.len() as u64);
-        let written = self.write(place.drops, place.begins.then_some(place.offset), stream, bytes);
+        let placement = self.segments.append(bytes.len() as u64);
+        let written =
+            self.write(placement.drops, placement.begins.then_some(placement.offset), stream, bytes);
         if written.is_err() {
             self.segments.close();
             self.last = None;
         }
-        (place.offset, written)
+        (placement.offset, written)
     }
 
     fn write(
@@ -49,10 +50,10 @@ impl LogWriter {
         bytes: &[u8],
     ) -> io::Result<()> {
         if let Some(first) = drops {
-            fs::remove_file(self.folder.join(segment_name(first)))?;
+            fs::remove_file(self.directory.join(segment_name(first)))?;
         }
         if let Some(first) = begins {
-            let path = self.folder.join(segment_name(first));
+            let path = self.directory.join(segment_name(first));
             self.last = Some(private::options().append(true).create_new(true).open(path)?);
         }
         let length = u32::try_from(bytes.len()).map_err(io::Error::other)?;

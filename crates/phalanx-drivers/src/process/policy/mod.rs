@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use super::class::{
     ARGUMENT_BYTES_MAX, ARGUMENTS_BYTES_MAX, ARGUMENTS_MAX, Limits, ProcessError, Run, WhenAgentEnds,
 };
-use super::environment::brings_code;
+use super::environment::injects_code;
 use super::log::LOG_BYTES_MIN;
-use super::parent::Parent;
+use super::parent::ParentCgroup;
 use super::supervisor::Supervisor;
 use crate::private;
 
@@ -57,7 +57,7 @@ pub struct Policy {
     environment: BTreeSet<String>,
     cgroup: Option<PathBuf>,
     /// The resolved `cgroup` path, set when the policy is validated.
-    pub(super) parent: Option<Parent>,
+    pub(super) parent: Option<ParentCgroup>,
 }
 
 /// An error in a process [`Policy`].
@@ -114,7 +114,7 @@ pub enum PolicyError {
 #[derive(Debug)]
 pub(super) struct Permit {
     pub(super) program: PathBuf,
-    pub(super) folder: PathBuf,
+    pub(super) directory: PathBuf,
     pub(super) limits: Limits,
 }
 
@@ -156,8 +156,8 @@ impl Policy {
     /// Allows this directory and its subdirectories as working directories. Programs can still open files
     /// elsewhere.
     #[must_use]
-    pub fn allow_root(mut self, folder: impl Into<PathBuf>) -> Self {
-        self.roots.push(folder.into());
+    pub fn allow_root(mut self, directory: impl Into<PathBuf>) -> Self {
+        self.roots.push(directory.into());
         self
     }
 
@@ -268,7 +268,7 @@ impl Policy {
     }
 
     /// Validates the policy against this machine and creates the log directory.
-    pub(super) fn in_force(mut self) -> Result<Self, PolicyError> {
+    pub(super) fn activate(mut self) -> Result<Self, PolicyError> {
         self.parent = self.parent()?;
         self.roots = self.real_roots()?;
         self.logs = make_logs(&self.logs)
@@ -286,15 +286,15 @@ impl Policy {
             return Err(PolicyError::LogBytes(self.log_bytes_max));
         }
         let real = |root: &PathBuf| {
-            real_folder(root).map_err(|source| PolicyError::Root { folder: root.clone(), source })
+            canonical_directory(root).map_err(|source| PolicyError::Root { folder: root.clone(), source })
         };
         self.roots.iter().map(real).collect()
     }
 
     /// Resolves the parent cgroup, if one is configured.
-    fn parent(&self) -> Result<Option<Parent>, PolicyError> {
+    fn parent(&self) -> Result<Option<ParentCgroup>, PolicyError> {
         let Some(path) = &self.cgroup else { return Ok(None) };
-        let parent = Parent::find(CGROUP_MOUNT.as_ref(), path, || fs::read_to_string(OWN_CGROUPS));
+        let parent = ParentCgroup::find(CGROUP_MOUNT.as_ref(), path, || fs::read_to_string(OWN_CGROUPS));
         // A restarted service cannot rejoin its cgroup while that cgroup still enables controllers for kept
         // programs.
         let parent = parent.filter(|parent| !(parent.is_below_own() && self.keeps));
@@ -307,13 +307,13 @@ impl Policy {
 
     /// Checks a run against the policy. Blocks on file system access.
     pub(super) fn check(&self, run: &Run) -> Result<Permit, ProcessError> {
-        check_words(run)?;
+        check_strings(run)?;
         if run.when_agent_ends == WhenAgentEnds::Keep && !self.keeps {
             return Err(ProcessError::KeepNotAllowed);
         }
         let not_allowed = || ProcessError::ProgramNotAllowed(run.program.clone());
         let named = self.programs.get(&run.program).ok_or_else(not_allowed)?;
-        let is_refused = |name: &&String| brings_code(name) && !self.environment.contains(*name);
+        let is_refused = |name: &&String| injects_code(name) && !self.environment.contains(*name);
         if let Some(name) = run.environment.keys().find(is_refused) {
             return Err(ProcessError::Invalid(format!(
                 "the environment variable {name} can inject code into the program: remove it, or allow \
@@ -323,22 +323,22 @@ impl Policy {
         let program = find(named).ok_or_else(|| {
             ProcessError::CannotStart(format!("{named:?} was not found on the worker's machine"))
         })?;
-        let no_folder = || ProcessError::FolderNotAllowed(run.folder.clone().unwrap_or_default());
-        let asked = match &run.folder {
-            Some(folder) if is_absolute(folder) => Path::new(folder),
-            Some(_) => return Err(no_folder()),
-            None => self.roots.first().ok_or_else(no_folder)?,
+        let directory_not_allowed = || ProcessError::FolderNotAllowed(run.folder.clone().unwrap_or_default());
+        let requested = match &run.folder {
+            Some(directory) if is_absolute(directory) => Path::new(directory),
+            Some(_) => return Err(directory_not_allowed()),
+            None => self.roots.first().ok_or_else(directory_not_allowed)?,
         };
-        let folder = real_folder(asked).map_err(|_| no_folder())?;
-        if !self.roots.iter().any(|root| folder.starts_with(root)) {
-            return Err(no_folder());
+        let directory = canonical_directory(requested).map_err(|_| directory_not_allowed())?;
+        if !self.roots.iter().any(|root| directory.starts_with(root)) {
+            return Err(directory_not_allowed());
         }
-        Ok(Permit { program, folder, limits: self.limits.min(run.limits) })
+        Ok(Permit { program, directory, limits: self.limits.min(run.limits) })
     }
 }
 
 /// Validates a run's arguments, environment variables and paths.
-fn check_words(run: &Run) -> Result<(), ProcessError> {
+fn check_strings(run: &Run) -> Result<(), ProcessError> {
     let invalid = |why: &str| Err(ProcessError::Invalid(why.to_owned()));
     if run.arguments.len() > ARGUMENTS_MAX || run.environment.len() > ARGUMENTS_MAX {
         return invalid("too many arguments or environment variables");
@@ -347,15 +347,15 @@ fn check_words(run: &Run) -> Result<(), ProcessError> {
         return invalid("an environment variable name is empty or contains `=`");
     }
     let variables = run.environment.iter().flat_map(|(name, value)| [name, value]);
-    let (mut sum, words) = (0, run.arguments.iter().chain(variables).chain(&run.folder));
-    for word in words.chain([&run.program]) {
-        if word.contains('\0') {
+    let (mut sum, texts) = (0, run.arguments.iter().chain(variables).chain(&run.folder));
+    for text in texts.chain([&run.program]) {
+        if text.contains('\0') {
             return invalid("a string contains a NUL byte");
         }
-        if word.len() > ARGUMENT_BYTES_MAX {
+        if text.len() > ARGUMENT_BYTES_MAX {
             return invalid("an argument, environment variable or path is too long");
         }
-        sum += word.len();
+        sum += text.len();
     }
     if sum > ARGUMENTS_BYTES_MAX {
         return invalid("the arguments and environment variables are too large in total");
@@ -375,12 +375,12 @@ fn find(program: &str) -> Option<PathBuf> {
     if is_absolute(program) {
         return Some(PathBuf::from(program)).filter(|path| path.is_file());
     }
-    SEARCH.iter().map(|folder| Path::new(folder).join(program)).find(|path| path.is_file())
+    SEARCH.iter().map(|directory| Path::new(directory).join(program)).find(|path| path.is_file())
 }
 
 /// Canonicalizes the path of a directory.
-fn real_folder(folder: &Path) -> std::io::Result<PathBuf> {
-    let real = fs::canonicalize(folder)?;
+fn canonical_directory(directory: &Path) -> std::io::Result<PathBuf> {
+    let real = fs::canonicalize(directory)?;
     // A path that is not UTF-8 cannot be sent to the supervisor.
     match fs::metadata(&real)?.is_dir() && real.to_str().is_some() {
         true => Ok(real),
@@ -388,9 +388,9 @@ fn real_folder(folder: &Path) -> std::io::Result<PathBuf> {
     }
 }
 
-fn make_logs(folder: &Path) -> std::io::Result<PathBuf> {
-    private::create_folder(folder)?;
-    real_folder(folder)
+fn make_logs(directory: &Path) -> std::io::Result<PathBuf> {
+    private::create_dir(directory)?;
+    canonical_directory(directory)
 }
 
 #[cfg(test)]

@@ -4,49 +4,49 @@ use std::os::unix::fs::symlink;
 
 use super::*;
 
-fn policy(folder: &Path) -> Policy {
+fn policy(directory: &Path) -> Policy {
     let supervisor = Supervisor::Program("/bin/sh".into());
-    Policy::new(folder.join("logs"), supervisor)
+    Policy::new(directory.join("logs"), supervisor)
 }
 
 #[test]
-fn a_new_policy_allows_nothing() {
-    let folder = tempfile::tempdir().unwrap();
-    let policy = policy(folder.path()).in_force().unwrap();
+fn new_policy_allows_nothing() {
+    let directory = tempfile::tempdir().unwrap();
+    let policy = policy(directory.path()).activate().unwrap();
     assert_eq!(policy.check(&Run::new("sh")).unwrap_err(), ProcessError::ProgramNotAllowed("sh".into()));
 }
 
 #[test]
-fn nothing_is_kept_that_may_not_be() {
-    let folder = tempfile::tempdir().unwrap();
-    let policy = policy(folder.path()).allow_root(folder.path()).allow_program("cat");
+fn keeping_must_be_allowed() {
+    let directory = tempfile::tempdir().unwrap();
+    let policy = policy(directory.path()).allow_root(directory.path()).allow_program("cat");
     let run = Run::new("cat").keep();
-    let careful = policy.clone().in_force().unwrap();
-    assert_eq!(careful.check(&run).unwrap_err(), ProcessError::KeepNotAllowed);
-    assert!(careful.check(&Run::new("cat")).is_ok());
-    assert!(policy.allow_keeping().in_force().unwrap().check(&run).is_ok());
+    let strict = policy.clone().activate().unwrap();
+    assert_eq!(strict.check(&run).unwrap_err(), ProcessError::KeepNotAllowed);
+    assert!(strict.check(&Run::new("cat")).is_ok());
+    assert!(policy.allow_keeping().activate().unwrap().check(&run).is_ok());
 }
 
 #[test]
-fn callers_bring_code_only_where_the_policy_lets_them() {
-    let folder = tempfile::tempdir().unwrap();
-    let policy = policy(folder.path()).allow_root(folder.path()).allow_program("cat");
+fn code_injecting_variables_must_be_allowed() {
+    let directory = tempfile::tempdir().unwrap();
+    let policy = policy(directory.path()).allow_root(directory.path()).allow_program("cat");
     let run = |name: &str| Run::new("cat").environment(name, "x").environment("A", "b");
-    let careful = policy.clone().in_force().unwrap();
-    let refused = careful.check(&run("LD_PRELOAD")).unwrap_err().to_string();
+    let strict = policy.clone().activate().unwrap();
+    let refused = strict.check(&run("LD_PRELOAD")).unwrap_err().to_string();
     assert!(refused.contains("LD_PRELOAD") && refused.contains("environment-allowed"), "{refused}");
-    assert!(careful.check(&run("LD_LIBRARY_PATH")).is_ok());
-    let open = policy.allow_environment("LD_PRELOAD").in_force().unwrap();
+    assert!(strict.check(&run("LD_LIBRARY_PATH")).is_ok());
+    let open = policy.allow_environment("LD_PRELOAD").activate().unwrap();
     assert!(open.check(&run("LD_PRELOAD")).is_ok());
     assert!(open.check(&run("LD_AUDIT")).is_err());
 }
 
 #[test]
-fn programs_are_named_as_the_policy_names_them() {
-    let folder = tempfile::tempdir().unwrap();
+fn program_must_be_spelled_as_in_policy() {
+    let directory = tempfile::tempdir().unwrap();
     let policy =
-        policy(folder.path()).allow_root(folder.path()).allow_program("cat").allow_program("/bin/sh");
-    let policy = policy.in_force().unwrap();
+        policy(directory.path()).allow_root(directory.path()).allow_program("cat").allow_program("/bin/sh");
+    let policy = policy.activate().unwrap();
     assert!(policy.check(&Run::new("cat")).unwrap().program.ends_with("bin/cat"));
     assert_eq!(policy.check(&Run::new("/bin/sh")).unwrap().program, Path::new("/bin/sh"));
     for other in ["sh", "/bin/cat", "/usr/bin/cat", "./cat", "../bin/sh", "/bin/../bin/sh", "", "cat\0"] {
@@ -57,16 +57,17 @@ fn programs_are_named_as_the_policy_names_them() {
 }
 
 #[test]
-fn folders_are_below_a_root_with_all_links_followed() {
-    let folder = tempfile::tempdir().unwrap();
-    let (root, outside) = (folder.path().join("root"), folder.path().join("rooted"));
+fn working_directory_must_resolve_under_a_root() {
+    let directory = tempfile::tempdir().unwrap();
+    let (root, outside) = (directory.path().join("root"), directory.path().join("rooted"));
     fs::create_dir_all(root.join("inner")).unwrap();
     fs::create_dir(&outside).unwrap();
     fs::write(root.join("file"), "").unwrap();
     symlink(&outside, root.join("link")).unwrap();
     symlink(root.join("inner"), outside.join("back")).unwrap();
-    let policy = policy(folder.path()).allow_root(&root).allow_program("cat").in_force().unwrap();
-    let check = |folder: &str| policy.check(&Run::new("cat").folder(folder)).map(|permit| permit.folder);
+    let policy = policy(directory.path()).allow_root(&root).allow_program("cat").activate().unwrap();
+    let check =
+        |directory: &str| policy.check(&Run::new("cat").directory(directory)).map(|permit| permit.directory);
     let text = |path: PathBuf| path.to_str().unwrap().to_owned();
     assert_eq!(check(&text(root.clone())).unwrap(), fs::canonicalize(&root).unwrap());
     assert_eq!(check(&text(root.join("inner/.."))).unwrap(), fs::canonicalize(&root).unwrap());
@@ -85,9 +86,10 @@ fn folders_are_below_a_root_with_all_links_followed() {
 }
 
 #[test]
-fn what_no_program_can_be_given_is_refused_first() {
-    let folder = tempfile::tempdir().unwrap();
-    let policy = policy(folder.path()).allow_root(folder.path()).allow_program("cat").in_force().unwrap();
+fn invalid_strings_are_rejected() {
+    let directory = tempfile::tempdir().unwrap();
+    let policy =
+        policy(directory.path()).allow_root(directory.path()).allow_program("cat").activate().unwrap();
     let long = "x".repeat(ARGUMENT_BYTES_MAX);
     policy.check(&Run::new("cat").argument(long.clone())).unwrap();
     for run in [
@@ -103,14 +105,14 @@ fn what_no_program_can_be_given_is_refused_first() {
 }
 
 #[test]
-fn a_policy_that_cannot_hold_is_refused() {
-    let folder = tempfile::tempdir().unwrap();
-    let new = || policy(folder.path());
-    let file = folder.path().join("file");
+fn invalid_policy_is_rejected() {
+    let directory = tempfile::tempdir().unwrap();
+    let new = || policy(directory.path());
+    let file = directory.path().join("file");
     fs::write(&file, "").unwrap();
-    for (wrong, word) in [
+    for (wrong, expected) in [
         (new().allow_program("bin/sh"), "bin/sh"),
-        (new().allow_root(folder.path().join("absent")), "absent"),
+        (new().allow_root(directory.path().join("absent")), "absent"),
         (new().allow_root(&file), "file"),
         (new().log_bytes_max(1, 1 << 30), "log size limit per program"),
         (new().log_bytes_max(1 << 20, 1 << 19), "log size limit per program"),
@@ -118,10 +120,13 @@ fn a_policy_that_cannot_hold_is_refused() {
         (new().cgroup("a/../b"), "a/../b"),
         (new().cgroup("./programs").allow_keeping(), "programs may be kept"),
         (Policy::new(&file, Supervisor::Program("/bin/sh".into())), "file"),
-        (Policy::new(folder.path(), Supervisor::Program(folder.path().join("no-program"))), "no-program"),
-        (Policy::new(folder.path(), Supervisor::ThisProgram), "supervise_if_asked"),
+        (
+            Policy::new(directory.path(), Supervisor::Program(directory.path().join("no-program"))),
+            "no-program",
+        ),
+        (Policy::new(directory.path(), Supervisor::ThisProgram), "supervise_if_asked"),
     ] {
-        let error = wrong.in_force().unwrap_err().to_string();
-        assert!(error.contains(word), "{error}");
+        let error = wrong.activate().unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
     }
 }

@@ -41,7 +41,7 @@ pub(super) struct Module<T> {
 #[derive(Debug, Clone)]
 pub(super) struct Version<T> {
     bytes: u64,
-    pub(super) kept: T,
+    pub(super) value: T,
 }
 
 impl<T> Catalogue<T> {
@@ -59,7 +59,7 @@ impl<T> Catalogue<T> {
 
     /// Returns the value of this version of a module, if it exists.
     pub(super) fn version(&self, module: &str, version: &str) -> Option<&T> {
-        Some(&self.modules.get(module)?.versions.get(version)?.kept)
+        Some(&self.modules.get(module)?.versions.get(version)?.value)
     }
 
     /// Returns the value of `version`, or of the module's default version for `None`.
@@ -69,11 +69,11 @@ impl<T> Catalogue<T> {
             Some(version) => version,
             None => module.defaults.last().ok_or(WasmError::NoDefault)?,
         };
-        module.versions.get(version).map(|version| &version.kept).ok_or(WasmError::NoSuchVersion)
+        module.versions.get(version).map(|version| &version.value).ok_or(WasmError::NoSuchVersion)
     }
 
     /// Checks that the limits allow one more version of this size.
-    pub(super) fn check_room(&self, module: &str, bytes: u64) -> Result<(), WasmError> {
+    pub(super) fn check_capacity(&self, module: &str, bytes: u64) -> Result<(), WasmError> {
         let full = |cap: &str, max: u64| Err(WasmError::Full { cap: cap.to_owned(), max });
         let Bounds { modules_max, versions_max, bytes_max } = self.bounds;
         match self.modules.get(module) {
@@ -92,18 +92,18 @@ impl<T> Catalogue<T> {
         module: &str,
         version: &str,
         bytes: u64,
-        kept: T,
+        value: T,
     ) -> Result<(), WasmError> {
         if self.version(module, version).is_some() {
             return Err(WasmError::VersionTaken);
         }
-        self.check_room(module, bytes)?;
+        self.check_capacity(module, bytes)?;
         self.bytes += bytes;
-        let of = self
+        let entry = self
             .modules
             .entry(module.to_owned())
             .or_insert_with(|| Module { versions: BTreeMap::new(), defaults: vec![version.to_owned()] });
-        of.versions.insert(version.to_owned(), Version { bytes, kept });
+        entry.versions.insert(version.to_owned(), Version { bytes, value });
         Ok(())
     }
 
@@ -114,7 +114,7 @@ impl<T> Catalogue<T> {
             return Err(WasmError::NoSuchVersion);
         }
         module.defaults.push(version.to_owned());
-        module.tidy();
+        module.prune_defaults();
         Ok(())
     }
 
@@ -124,7 +124,7 @@ impl<T> Catalogue<T> {
         let module = self.modules.get_mut(module).ok_or(WasmError::NoSuchModule)?;
         match module.defaults.as_slice() {
             [] => Err(WasmError::NoDefault),
-            [.., present] if present != from => Err(WasmError::OtherDefault { version: present.clone() }),
+            [.., current] if current != from => Err(WasmError::OtherDefault { version: current.clone() }),
             [_] => Err(WasmError::NothingBefore),
             [.., before, _] => {
                 let before = before.clone();
@@ -142,20 +142,20 @@ impl<T> Catalogue<T> {
         version: &str,
         running: impl FnOnce(&T) -> u64,
     ) -> Result<(), WasmError> {
-        let of = self.modules.get_mut(module).ok_or(WasmError::NoSuchModule)?;
-        let there = of.versions.get(version).ok_or(WasmError::NoSuchVersion)?;
-        if of.versions.len() > 1 && of.defaults.last().is_some_and(|present| present == version) {
+        let entry = self.modules.get_mut(module).ok_or(WasmError::NoSuchModule)?;
+        let existing = entry.versions.get(version).ok_or(WasmError::NoSuchVersion)?;
+        if entry.versions.len() > 1 && entry.defaults.last().is_some_and(|current| current == version) {
             return Err(WasmError::IsDefault);
         }
-        let running = running(&there.kept);
+        let running = running(&existing.value);
         if running > 0 {
             return Err(WasmError::InUse { running });
         }
         // The version's size is included in `bytes`, so this cannot underflow.
-        self.bytes -= there.bytes;
-        of.versions.remove(version);
-        of.tidy();
-        if of.versions.is_empty() {
+        self.bytes -= existing.bytes;
+        entry.versions.remove(version);
+        entry.prune_defaults();
+        if entry.versions.is_empty() {
             self.modules.remove(module);
         }
         Ok(())
@@ -170,7 +170,7 @@ impl<T> Catalogue<T> {
     pub(super) fn restore(&mut self, mut defaults: Defaults) {
         for (name, module) in &mut self.modules {
             module.defaults = defaults.remove(name).unwrap_or_default();
-            module.tidy();
+            module.prune_defaults();
             if let (true, Some((only, _)), 1) =
                 (module.defaults.is_empty(), module.versions.first_key_value(), module.versions.len())
             {
@@ -183,7 +183,7 @@ impl<T> Catalogue<T> {
 impl<T> Module<T> {
     /// Drops missing versions and consecutive duplicates from the history of defaults, and truncates it to
     /// the most recent entries.
-    fn tidy(&mut self) {
+    fn prune_defaults(&mut self) {
         self.defaults.retain(|version| self.versions.contains_key(version));
         self.defaults.dedup();
         let excess = self.defaults.len().saturating_sub(DEFAULTS_MAX);

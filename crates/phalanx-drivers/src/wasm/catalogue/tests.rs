@@ -37,7 +37,7 @@ impl Model {
     fn of(catalogue: &Catalogue<u64>) -> Self {
         let module = |module: &Module<u64>| {
             let versions =
-                module.versions.iter().map(|(name, version)| (name.clone(), version.kept)).collect();
+                module.versions.iter().map(|(name, version)| (name.clone(), version.value)).collect();
             (versions, module.defaults.clone())
         };
         Self(catalogue.modules().map(|(name, it)| (name.clone(), module(it))).collect())
@@ -52,8 +52,9 @@ impl Model {
         match action {
             Action::Insert(module, version, bytes) => {
                 let all: u64 = self.0.values().flat_map(|(versions, _)| versions.values()).sum();
-                let room = self.0.get(module).map_or(self.0.len() < 2, |(versions, _)| versions.len() < 3);
-                !has(module, version) && room && all + bytes <= 40
+                let has_capacity =
+                    self.0.get(module).map_or(self.0.len() < 2, |(versions, _)| versions.len() < 3);
+                !has(module, version) && has_capacity && all + bytes <= 40
             }
             Action::Switch(module, version) => has(module, version),
             Action::RollBack(module, from) => {
@@ -69,7 +70,7 @@ impl Model {
     }
 }
 
-fn act(catalogue: &mut Catalogue<u64>, action: &Action) -> Result<(), WasmError> {
+fn apply(catalogue: &mut Catalogue<u64>, action: &Action) -> Result<(), WasmError> {
     match action {
         Action::Insert(module, version, bytes) => catalogue.insert(module, version, *bytes, *bytes),
         Action::Switch(module, version) => catalogue.switch(module, version),
@@ -79,7 +80,7 @@ fn act(catalogue: &mut Catalogue<u64>, action: &Action) -> Result<(), WasmError>
             let mut next = Catalogue::new(BOUNDS);
             for (name, module) in catalogue.modules() {
                 for (version, it) in &module.versions {
-                    next.insert(name, version, it.bytes, it.kept)?;
+                    next.insert(name, version, it.bytes, it.value)?;
                 }
             }
             next.restore(catalogue.defaults());
@@ -91,11 +92,11 @@ fn act(catalogue: &mut Catalogue<u64>, action: &Action) -> Result<(), WasmError>
 
 proptest! {
     #[test]
-    fn each_change_is_made_as_a_whole_or_not(actions in prop::collection::vec(action(), 0..60)) {
+    fn each_change_is_atomic(actions in prop::collection::vec(action(), 0..60)) {
         let mut catalogue = Catalogue::new(BOUNDS);
         for action in actions {
             let before = Model::of(&catalogue);
-            let done = act(&mut catalogue, &action);
+            let done = apply(&mut catalogue, &action);
             let after = Model::of(&catalogue);
             prop_assert_eq!(done.is_ok(), before.allows(&action), "{:?}: {:?}", &action, &done);
             if done.is_err() || matches!(action, Action::Restart) {
@@ -130,7 +131,7 @@ proptest! {
 }
 
 #[test]
-fn errors_name_what_is_in_the_way() {
+fn errors_identify_the_cause() {
     let mut catalogue = Catalogue::new(BOUNDS);
     assert_eq!(catalogue.find("a", None), Err(WasmError::NoSuchModule));
     catalogue.insert("a", "1", 1, ()).unwrap();

@@ -8,15 +8,15 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 use wasmtime::{AsContextMut, Instance, Store, Trap, UpdateDeadline};
 
-use super::ask::Ask;
 use super::class::Returned;
 use super::compiled::Running;
 use super::data::Data;
 use super::error::{TEXT_BYTES_MAX, WasmError};
 use super::guest::{ALLOCATE, Guest, INITIALIZE, MEMORY, begin_turn, no_memory, read, write};
-use super::machine::Machine;
 use super::names::shortened;
 use super::policy::WasmLimits;
+use super::request::GuestRequest;
+use super::runtime::WasmRuntime;
 use super::stop::Stop;
 
 /// The inputs for one execution of a guest.
@@ -28,11 +28,11 @@ pub(super) struct Start {
     pub(super) data: Arc<Data>,
     pub(super) stop: Stop,
     /// The channel to the guest's task, or `None` for a call.
-    pub(super) task: Option<mpsc::Sender<Ask>>,
+    pub(super) task: Option<mpsc::Sender<GuestRequest>>,
 }
 
 /// Runs a guest until it returns or fails. Blocks.
-pub(super) fn run(machine: &Machine, start: Start) -> Result<Returned, WasmError> {
+pub(super) fn run(machine: &WasmRuntime, start: Start) -> Result<Returned, WasmError> {
     let Start { running, function, input, data, stop, task } = start;
     let (compiled, limits, ticking) = (&running.0, machine.limits, machine.ticker.begin());
     let guest = Guest::new(limits, &compiled.announced, data, task, stop, ticking);
@@ -47,7 +47,7 @@ pub(super) fn run(machine: &Machine, start: Start) -> Result<Returned, WasmError
         let instance = compiled.instance.instantiate(&mut store)?;
         enter(&mut store, instance, &function, &input)
     });
-    let output = ran.map_err(|error| ended(&error, &limits))?;
+    let output = ran.map_err(|error| to_wasm_error(&error, &limits))?;
     let fuel = limits.fuel_max.saturating_sub(store.get_fuel().unwrap_or(0));
     Ok(Returned { version: compiled.announced.version.clone(), output, fuel })
 }
@@ -79,9 +79,9 @@ fn enter(
 }
 
 /// Converts the error that ended a guest into a [`WasmError`].
-fn ended(error: &wasmtime::Error, limits: &WasmLimits) -> WasmError {
-    if let Some(said) = error.downcast_ref::<WasmError>() {
-        return said.clone();
+fn to_wasm_error(error: &wasmtime::Error, limits: &WasmLimits) -> WasmError {
+    if let Some(own) = error.downcast_ref::<WasmError>() {
+        return own.clone();
     }
     match error.downcast_ref::<Trap>() {
         Some(Trap::OutOfFuel) => WasmError::OutOfFuel { fuel_max: limits.fuel_max },

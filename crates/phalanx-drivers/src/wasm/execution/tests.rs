@@ -9,13 +9,13 @@ use tokio::time::Instant;
 use super::super::compiled::Compiled;
 use super::super::policy::Grant;
 use super::super::signing::SignedModule;
-use super::super::stop::Waiting;
+use super::super::stop::StopGuard;
 use super::*;
 
 const GRANTS: [Grant; 4] = [Grant::Log, Grant::Emit, Grant::Commands, Grant::Data];
 
 /// The allocator of every test guest, which always returns address 1024.
-const HEAD: &str = r#"(func (export "phalanx_alloc") (param i32) (result i32) (i32.const 1024))"#;
+const ALLOCATOR: &str = r#"(func (export "phalanx_alloc") (param i32) (result i32) (i32.const 1024))"#;
 
 const LIMITS: fn() -> WasmLimits = || WasmLimits {
     memory_bytes_max: 1 << 20,
@@ -28,18 +28,19 @@ const LIMITS: fn() -> WasmLimits = || WasmLimits {
     ..WasmLimits::default()
 };
 
-fn machine(limits: WasmLimits) -> Arc<Machine> {
-    Machine::new(limits, &BTreeSet::from(GRANTS)).unwrap()
+fn machine(limits: WasmLimits) -> Arc<WasmRuntime> {
+    WasmRuntime::new(limits, &BTreeSet::from(GRANTS)).unwrap()
 }
 
-fn compile(machine: &Machine, source: &[u8]) -> Result<Arc<Compiled>, WasmError> {
+fn compile(machine: &WasmRuntime, source: &[u8]) -> Result<Arc<Compiled>, WasmError> {
     let announced = SignedModule::unsigned("guest", "1", source.to_owned()).unwrap().announced;
     Compiled::new(machine, announced, "tests", source).map(Arc::new)
 }
 
 /// Builds a module from these imports and definitions, with one page of memory and the allocator.
 fn source(imports: &str, inside: &str) -> Vec<u8> {
-    wat::parse_str(format!(r#"(module {imports} (memory (export "memory") 1) {HEAD} {inside})"#)).unwrap()
+    wat::parse_str(format!(r#"(module {imports} (memory (export "memory") 1) {ALLOCATOR} {inside})"#))
+        .unwrap()
 }
 
 /// Builds a module whose `run` function has this body.
@@ -60,7 +61,7 @@ fn start(compiled: Arc<Compiled>, input: &[u8], stop: Stop) -> Result<Start, Was
 }
 
 #[allow(clippy::needless_pass_by_value, reason = "each source is made for one call")]
-fn call_in(machine: &Machine, source: Vec<u8>, input: &[u8]) -> Result<Returned, WasmError> {
+fn call_in(machine: &WasmRuntime, source: Vec<u8>, input: &[u8]) -> Result<Returned, WasmError> {
     run(machine, start(compile(machine, &source)?, input, Stop::default())?)
 }
 
@@ -76,7 +77,7 @@ fn trapped(text: &str) -> Result<Returned, WasmError> {
 }
 
 #[test]
-fn what_a_function_is_given_it_gives_back() {
+fn echo_returns_its_input() {
     for input in [&b""[..], b"hello", &[7; 4 << 10]] {
         let returned = call(body(ECHO), input).unwrap();
         assert_eq!((&returned.output[..], returned.version.as_str()), (input, "1"));
@@ -89,7 +90,7 @@ fn what_a_function_is_given_it_gives_back() {
 }
 
 #[test]
-fn what_does_not_fit_the_contract_is_refused_before_it_runs() {
+fn module_that_violates_contract_is_rejected() {
     let parse = |text: &str| wat::parse_str(text).unwrap();
     let machine = machine(LIMITS());
     let refused = |source: Vec<u8>| call_in(&machine, source, b"").unwrap_err();
@@ -103,8 +104,8 @@ fn what_does_not_fit_the_contract_is_refused_before_it_runs() {
     missing(refused(parse(wrong)), "phalanx_alloc");
     missing(refused(source("", r#"(func (export "_initialize") (param i32))"#)), "_initialize");
 
-    let unknown = |error: WasmError, of: &str| {
-        assert_eq!(error, WasmError::UnknownImport { import: of.to_owned() });
+    let unknown = |error: WasmError, function: &str| {
+        assert_eq!(error, WasmError::UnknownImport { import: function.to_owned() });
     };
     unknown(refused(source(r#"(import "env" "foo" (func))"#, "")), "env.foo");
     unknown(
@@ -119,7 +120,7 @@ fn what_does_not_fit_the_contract_is_refused_before_it_runs() {
     let other = refused(source(r#"(import "phalanx" "log" (func (param i64)))"#, ""));
     assert!(matches!(other, WasmError::InvalidModule { .. }), "{other}");
     // A host function that was not granted is unknown.
-    let narrow = Machine::new(LIMITS(), &BTreeSet::new()).unwrap();
+    let narrow = WasmRuntime::new(LIMITS(), &BTreeSet::new()).unwrap();
     let emit = source(r#"(import "phalanx" "emit" (func (param i32 i32) (result i32)))"#, "");
     unknown(compile(&narrow, &emit).unwrap_err(), "phalanx.emit");
 
@@ -134,7 +135,7 @@ fn what_does_not_fit_the_contract_is_refused_before_it_runs() {
 }
 
 #[test]
-fn what_was_compiled_elsewhere_is_no_module() {
+fn precompiled_module_is_rejected() {
     let engine = wasmtime::Engine::default();
     let compiled = engine.precompile_module(&body(ECHO)).unwrap();
     assert!(matches!(call(compiled, b""), Err(WasmError::InvalidModule { .. })));
@@ -145,7 +146,7 @@ fn what_was_compiled_elsewhere_is_no_module() {
 }
 
 #[test]
-fn a_source_that_is_not_what_was_announced_is_not_compiled() {
+fn source_with_wrong_hash_is_not_compiled() {
     let machine = machine(LIMITS());
     let announced = SignedModule::unsigned("guest", "1", body(ECHO)).unwrap().announced;
     let other = Compiled::new(&machine, announced.clone(), "", &body("unreachable"));
@@ -154,7 +155,7 @@ fn a_source_that_is_not_what_was_announced_is_not_compiled() {
 }
 
 #[test]
-fn an_endless_guest_ends_in_time_wherever_it_loops() {
+fn infinite_loop_times_out_anywhere() {
     let timed_out = Err(WasmError::TimedOut { time_ms: 100 });
     let begun = Instant::now();
     assert_eq!(call(body("(loop (br 0)) unreachable"), b""), timed_out);
@@ -181,15 +182,15 @@ fn an_endless_guest_ends_in_time_wherever_it_loops() {
 }
 
 #[test]
-fn fuel_and_a_word_from_outside_end_a_guest_too() {
+fn guest_ends_on_fuel_exhaustion_or_stop() {
     let little = WasmLimits { fuel_max: 10_000, turn_time: Duration::from_secs(60), ..LIMITS() };
     let endless = || body("(loop (br 0)) unreachable");
     let machine = machine(little);
     assert_eq!(call_in(&machine, endless(), b""), Err(WasmError::OutOfFuel { fuel_max: 10_000 }));
 
-    let patient = WasmLimits { turn_time: Duration::from_secs(60), ..LIMITS() };
-    let machine = self::machine(patient);
-    let waiting = Waiting::default();
+    let long_turn = WasmLimits { turn_time: Duration::from_secs(60), ..LIMITS() };
+    let machine = self::machine(long_turn);
+    let waiting = StopGuard::default();
     let start = start(compile(&machine, &endless()).unwrap(), b"", waiting.stop()).unwrap();
     let running = std::thread::spawn(move || run(&machine, start));
     drop(waiting);
@@ -197,13 +198,13 @@ fn fuel_and_a_word_from_outside_end_a_guest_too() {
 }
 
 #[test]
-fn a_guest_that_wants_too_much_is_told_so() {
+fn exceeding_a_limit_gives_a_typed_error() {
     let out_of_memory = Err(WasmError::OutOfMemory { bytes_max: 1 << 20 });
     let grow = "(loop (drop (memory.grow (i32.const 1))) (br 0)) unreachable";
     assert_eq!(call(body(grow), b""), out_of_memory);
     assert_eq!(call(body("(drop (memory.grow (i32.const 65535))) unreachable"), b""), out_of_memory);
     let large = format!(
-        r#"(module (memory (export "memory") 17) {HEAD} (func (export "run") (param i32 i32) (result i64) {ECHO}))"#
+        r#"(module (memory (export "memory") 17) {ALLOCATOR} (func (export "run") (param i32 i32) (result i64) {ECHO}))"#
     );
     assert_eq!(call(wat::parse_str(large).unwrap(), b""), out_of_memory);
 
@@ -227,7 +228,7 @@ fn a_guest_that_wants_too_much_is_told_so() {
 }
 
 #[test]
-fn a_guest_that_does_what_no_program_may_traps() {
+fn invalid_operations_trap() {
     assert_eq!(call(body("unreachable"), b""), trapped("wasm `unreachable` instruction executed"));
     let recursion = r#"(func $f (export "run") (param i32 i32) (result i64) (i64.add (i64.const 1) (call $f (local.get 0) (local.get 1))))"#;
     assert_eq!(call(source("", recursion), b""), trapped("call stack exhausted"));
@@ -247,7 +248,7 @@ fn a_guest_that_does_what_no_program_may_traps() {
 }
 
 #[test]
-fn code_that_is_hard_to_compile_is_compiled_or_refused() {
+fn pathological_code_is_compiled_or_rejected() {
     let limits = WasmLimits { turn_time: Duration::from_secs(60), ..LIMITS() };
     let machine = machine(limits);
     let depth = 5_000;
@@ -263,7 +264,7 @@ fn code_that_is_hard_to_compile_is_compiled_or_refused() {
 }
 
 #[test]
-fn lying_about_places_is_found() {
+fn out_of_bounds_range_is_detected() {
     let out_of_bounds =
         |what: &str, at, bytes| Err(WasmError::OutOfBounds { what: what.to_owned(), at, bytes });
     assert_eq!(call(body("(i64.const 0x0000_ffff_0000_0002)"), b""), out_of_bounds("output", 65_535, 2));
@@ -307,23 +308,23 @@ const HOST: [HostFunction; 9] = [
     host("kv_delete", 2, true),
 ];
 
-fn import(of: HostFunction) -> String {
-    let HostFunction { name, parameters, returns } = of;
+fn import(function: HostFunction) -> String {
+    let HostFunction { name, parameters, returns } = function;
     let result = if returns { "(result i32)" } else { "" };
     format!(r#"(import "phalanx" "{name}" (func ${name} (param {}) {result}))"#, "i32 ".repeat(parameters))
 }
 
 /// Builds a module whose `run` calls this host function once and outputs its return value, if any.
-fn calls(of: HostFunction, arguments: &[u32]) -> Vec<u8> {
+fn calls(function: HostFunction, arguments: &[u32]) -> Vec<u8> {
     let arguments: String =
-        arguments[..of.parameters].iter().map(|argument| format!("(i32.const {argument})")).collect();
-    let called = format!("(call ${} {arguments})", of.name);
-    let body = match of.returns {
+        arguments[..function.parameters].iter().map(|argument| format!("(i32.const {argument})")).collect();
+    let called = format!("(call ${} {arguments})", function.name);
+    let body = match function.returns {
         // Store the return value and output its four bytes.
         true => format!("(i32.store (i32.const 2048) {called}) (i64.const 0x0000_0800_0000_0004)"),
         false => format!("{called} (i64.const 0)"),
     };
-    source(&import(of), &format!(r#"(func (export "run") (param i32 i32) (result i64) {body})"#))
+    source(&import(function), &format!(r#"(func (export "run") (param i32 i32) (result i64) {body})"#))
 }
 
 fn number(returned: &Returned) -> i32 {
@@ -331,15 +332,17 @@ fn number(returned: &Returned) -> i32 {
 }
 
 #[test]
-fn a_call_has_no_events_and_no_commands() {
-    for of in HOST.into_iter().filter(|of| ["emit", "command_wait", "command_reply"].contains(&of.name)) {
-        assert_eq!(number(&call(calls(of, &[0; 4]), b"").unwrap()), -4, "{}", of.name);
+fn call_has_no_events_or_commands() {
+    for function in
+        HOST.into_iter().filter(|function| ["emit", "command_wait", "command_reply"].contains(&function.name))
+    {
+        assert_eq!(number(&call(calls(function, &[0; 4]), b"").unwrap()), -4, "{}", function.name);
     }
     assert_eq!(call(calls(HOST[0], &[1024, 3]), b"why"), Err(WasmError::Failed(Bytes::from_static(b"why"))));
 }
 
 #[test]
-fn the_data_of_a_module_outlives_its_calls_and_is_bounded() {
+fn module_data_outlives_calls_and_is_limited() {
     let machine = machine(LIMITS());
     let write = source(
         &import(HOST[7]),
@@ -362,7 +365,7 @@ fn the_data_of_a_module_outlives_its_calls_and_is_bounded() {
 }
 
 #[test]
-fn a_guest_that_logs_without_end_is_ended_in_time() {
+fn endless_logging_times_out() {
     let log = source(
         &import(HOST[1]),
         r#"(func (export "run") (param i32 i32) (result i64)
@@ -375,22 +378,22 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
     #[test]
-    fn whatever_a_guest_names_to_its_host_is_its_own_or_refused(
-        of in 0..HOST.len(),
+    fn host_functions_validate_guest_ranges(
+        function in 0..HOST.len(),
         arguments in prop::array::uniform4(prop_oneof![
             Just(0), Just(1), Just(1 << 10), Just((1 << 16) - 1), Just(1 << 16), Just(1 << 31), Just(u32::MAX), any::<u32>(),
         ]),
     ) {
-        match call(calls(HOST[of], &arguments), b"input") {
-            Ok(returned) if HOST[of].returns => prop_assert!((-5..=1 << 10).contains(&number(&returned))),
-            Ok(_) => prop_assert!(HOST[of].name == "log"),
+        match call(calls(HOST[function], &arguments), b"input") {
+            Ok(returned) if HOST[function].returns => prop_assert!((-5..=1 << 10).contains(&number(&returned))),
+            Ok(_) => prop_assert!(HOST[function].name == "log"),
             Err(WasmError::OutOfBounds { .. }) => {}
-            Err(error) => prop_assert!(matches!(error, WasmError::Failed(_)) && HOST[of].name == "fail", "{}", error),
+            Err(error) => prop_assert!(matches!(error, WasmError::Failed(_)) && HOST[function].name == "fail", "{}", error),
         }
     }
 
     #[test]
-    fn any_bytes_are_no_module(mut bytes in prop::collection::vec(any::<u8>(), 0..300), with_head in any::<bool>()) {
+    fn arbitrary_bytes_are_rejected(mut bytes in prop::collection::vec(any::<u8>(), 0..300), with_head in any::<bool>()) {
         if with_head {
             bytes.splice(0..0, *b"\0asm\x01\0\0\0");
         }
@@ -402,7 +405,7 @@ proptest! {
     }
 
     #[test]
-    fn a_module_with_changed_bytes_is_refused_or_ends(changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..6)) {
+    fn mutated_module_is_rejected_or_terminates(changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..6)) {
         let mut bytes = source(
             &import(HOST[1]),
             r#"(table 2 funcref) (data (i32.const 8) "text") (global $g (mut i32) (i32.const 7))

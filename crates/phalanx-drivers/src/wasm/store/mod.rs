@@ -11,15 +11,15 @@ use super::catalogue::{Bounds, Catalogue};
 use super::class::{Announced, Entry, ModuleInfo, VersionInfo};
 use super::compiled::{Compiled, Running};
 use super::data::Data;
+use super::directory::Directory;
 use super::error::WasmError;
-use super::folder::Folder;
-use super::machine::Machine;
 use super::policy::{WasmPolicy, WasmPolicyError};
+use super::runtime::WasmRuntime;
 
 /// A worker's modules and their key-value data.
 #[derive(Debug)]
 pub(super) struct Store {
-    folder: Option<Folder>,
+    directory: Option<Directory>,
     /// Serializes changes. Held for a whole change by a thread that may block.
     changing: Mutex<()>,
     /// The in-memory state. Locked only briefly, to read it or to commit a change.
@@ -35,26 +35,26 @@ struct State {
 
 impl Store {
     /// Opens the policy's directory, if any, and compiles the stored modules that are still allowed. Blocks.
-    pub(super) fn open(policy: &WasmPolicy, machine: &Machine) -> Result<Self, WasmPolicyError> {
+    pub(super) fn open(policy: &WasmPolicy, machine: &WasmRuntime) -> Result<Self, WasmPolicyError> {
         let limits = policy.limits;
         let mut catalogue = Catalogue::new(Bounds {
             modules_max: limits.modules_max,
             versions_max: limits.versions_max,
             bytes_max: limits.sources_bytes_max,
         });
-        let folder = policy.folder.as_deref().map(Folder::open).transpose()?;
-        if let (Some(folder), Some(path)) = (&folder, &policy.folder) {
+        let directory = policy.directory.as_deref().map(Directory::open).transpose()?;
+        if let (Some(directory), Some(path)) = (&directory, &policy.directory) {
             let unusable =
                 |error: io::Error| WasmPolicyError::Folder { path: path.clone(), text: error.to_string() };
-            for file in folder.names().map_err(unusable)? {
-                if let Err(error) = load(policy, machine, folder, &file, &mut catalogue) {
+            for file in directory.names().map_err(unusable)? {
+                if let Err(error) = load(policy, machine, directory, &file, &mut catalogue) {
                     tracing::warn!(file, %error, "cannot load a stored module; skipping it");
                 }
             }
-            catalogue.restore(folder.defaults());
+            catalogue.restore(directory.defaults());
         }
         let state = Mutex::new(State { catalogue, data: BTreeMap::new() });
-        Ok(Self { folder, changing: Mutex::new(()), state })
+        Ok(Self { directory, changing: Mutex::new(()), state })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -79,39 +79,39 @@ impl Store {
         let modules = state.catalogue.modules().map(|(name, module)| ModuleInfo {
             module: name.clone(),
             defaults: module.defaults.clone(),
-            versions: module.versions.values().map(|version| version.kept.info()).collect(),
+            versions: module.versions.values().map(|version| version.value.info()).collect(),
         });
         modules.collect()
     }
 
     /// Checks a version before it is pushed. Returns its details if it is already stored, or `None` if it can
     /// be added.
-    pub(super) fn there(&self, announced: &Announced) -> Result<Option<VersionInfo>, WasmError> {
+    pub(super) fn check_push(&self, announced: &Announced) -> Result<Option<VersionInfo>, WasmError> {
         let state = self.state();
         match state.catalogue.version(&announced.module, &announced.version) {
             Some(stored) if stored.announced.blake3 == announced.blake3 => Ok(Some(stored.info())),
             Some(_) => Err(WasmError::VersionTaken),
-            None => state.catalogue.check_room(&announced.module, announced.bytes).map(|()| None),
+            None => state.catalogue.check_capacity(&announced.module, announced.bytes).map(|()| None),
         }
     }
 
     /// Adds and persists a version. Blocks.
-    pub(super) fn keep(&self, compiled: Compiled, source: &[u8]) -> Result<VersionInfo, WasmError> {
+    pub(super) fn insert(&self, compiled: Compiled, source: &[u8]) -> Result<VersionInfo, WasmError> {
         let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
         // A concurrent push may have added the version already.
-        if let Some(there) = self.there(&compiled.announced)? {
-            return Ok(there);
+        if let Some(existing) = self.check_push(&compiled.announced)? {
+            return Ok(existing);
         }
         let compiled = Arc::new(compiled);
         let announced = &compiled.announced;
         let (module, version) = (&announced.module, &announced.version);
         self.change(
             |catalogue| catalogue.insert(module, version, announced.bytes, compiled.clone()),
-            |folder, catalogue| {
-                folder.keep(announced, source)?;
-                folder.write_defaults(&catalogue.defaults()).inspect_err(|_| {
+            |directory, catalogue| {
+                directory.save(announced, source)?;
+                directory.write_defaults(&catalogue.defaults()).inspect_err(|_| {
                     // A failed push must not appear at the next start.
-                    let _ = folder.forget(module, version);
+                    let _ = directory.remove(module, version);
                 })
             },
         )?;
@@ -123,7 +123,7 @@ impl Store {
         let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
         self.change(
             |catalogue| catalogue.switch(module, version),
-            |folder, catalogue| folder.write_defaults(&catalogue.defaults()),
+            |directory, catalogue| directory.write_defaults(&catalogue.defaults()),
         )
     }
 
@@ -132,7 +132,7 @@ impl Store {
         let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
         self.change(
             |catalogue| catalogue.roll_back(module, from),
-            |folder, catalogue| folder.write_defaults(&catalogue.defaults()),
+            |directory, catalogue| directory.write_defaults(&catalogue.defaults()),
         )
     }
 
@@ -141,9 +141,9 @@ impl Store {
         let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
         self.change(
             |catalogue| catalogue.remove(module, version, |compiled| compiled.running()),
-            |folder, catalogue| {
-                folder.write_defaults(&catalogue.defaults())?;
-                folder.forget(module, version)
+            |directory, catalogue| {
+                directory.write_defaults(&catalogue.defaults())?;
+                directory.remove(module, version)
             },
         )
     }
@@ -153,12 +153,12 @@ impl Store {
     fn change<T>(
         &self,
         change: impl FnOnce(&mut Catalogue<Arc<Compiled>>) -> Result<T, WasmError>,
-        write: impl FnOnce(&Folder, &Catalogue<Arc<Compiled>>) -> io::Result<()>,
+        write: impl FnOnce(&Directory, &Catalogue<Arc<Compiled>>) -> io::Result<()>,
     ) -> Result<T, WasmError> {
         let mut next = self.state().catalogue.clone();
         let changed = change(&mut next)?;
-        if let Some(folder) = &self.folder {
-            write(folder, &next).map_err(|error| WasmError::disk(&error))?;
+        if let Some(directory) = &self.directory {
+            write(directory, &next).map_err(|error| WasmError::disk(&error))?;
         }
         let mut state = self.state();
         state.data.retain(|module, _| next.has_module(module));
@@ -169,15 +169,15 @@ impl Store {
 
 fn load(
     policy: &WasmPolicy,
-    machine: &Machine,
-    folder: &Folder,
+    machine: &WasmRuntime,
+    directory: &Directory,
     file: &str,
     catalogue: &mut Catalogue<Arc<Compiled>>,
 ) -> Result<(), WasmError> {
-    let read = folder.module(file, policy.limits.module_bytes_max);
+    let read = directory.module(file, policy.limits.module_bytes_max);
     let (announced, source) = read.map_err(|error| WasmError::disk(&error))?;
     let signer = policy.admit(&announced)?;
-    catalogue.check_room(&announced.module, announced.bytes)?;
+    catalogue.check_capacity(&announced.module, announced.bytes)?;
     let compiled = Arc::new(Compiled::new(machine, announced, signer, &source)?);
     let announced = &compiled.announced;
     catalogue.insert(&announced.module, &announced.version, announced.bytes, compiled.clone())

@@ -18,8 +18,8 @@ fn allowed(policy: WasmPolicy) -> WasmPolicy {
     policy.allow_signer("tests", signer().key()).limits(limits)
 }
 
-fn policy(folder: &Path) -> WasmPolicy {
-    allowed(WasmPolicy::kept_in(folder))
+fn policy(directory: &Path) -> WasmPolicy {
+    allowed(WasmPolicy::kept_in(directory))
 }
 
 fn module(module: &str, version: &str) -> SignedModule {
@@ -31,49 +31,49 @@ fn module(module: &str, version: &str) -> SignedModule {
     signer().sign(module, version, wat::parse_str(source).unwrap()).unwrap()
 }
 
-struct Opened {
+struct Fixture {
     policy: WasmPolicy,
-    machine: Arc<Machine>,
+    machine: Arc<WasmRuntime>,
     store: Store,
 }
 
-fn open_with(policy: WasmPolicy) -> Opened {
-    let machine = Machine::new(policy.limits, &policy.grants).unwrap();
+fn open_with(policy: WasmPolicy) -> Fixture {
+    let machine = WasmRuntime::new(policy.limits, &policy.grants).unwrap();
     let store = Store::open(&policy, &machine).unwrap();
-    Opened { policy, machine, store }
+    Fixture { policy, machine, store }
 }
 
-fn open(folder: &Path) -> Opened {
-    open_with(policy(folder))
+fn open(directory: &Path) -> Fixture {
+    open_with(policy(directory))
 }
 
-impl Opened {
+impl Fixture {
     fn push(&self, module: &SignedModule) -> Result<VersionInfo, WasmError> {
         let signer = self.policy.admit(&module.announced)?;
-        if let Some(there) = self.store.there(&module.announced)? {
-            return Ok(there);
+        if let Some(existing) = self.store.check_push(&module.announced)? {
+            return Ok(existing);
         }
         let compiled = Compiled::new(&self.machine, module.announced.clone(), signer, &module.bytes)?;
-        self.store.keep(compiled, &module.bytes)
+        self.store.insert(compiled, &module.bytes)
     }
 }
 
 #[test]
-fn what_was_changed_on_the_disk_is_left_out_and_the_rest_is_there() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = |name: &str| folder.path().join(name);
+fn tampered_files_are_skipped_and_others_load() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = |name: &str| directory.path().join(name);
     {
-        let opened = open(folder.path());
+        let opened = open(directory.path());
         for (name, version) in [("a", "1"), ("a", "2"), ("b", "1")] {
             assert_eq!(opened.push(&module(name, version)).unwrap().signer, "tests");
         }
         opened.store.switch("a", "2").unwrap();
         // The directory is locked against other stores.
-        let machine = Machine::new(opened.policy.limits, &opened.policy.grants).unwrap();
+        let machine = WasmRuntime::new(opened.policy.limits, &opened.policy.grants).unwrap();
         let other = Store::open(&opened.policy, &machine).err();
-        assert_eq!(other, Some(WasmPolicyError::FolderInUse { path: folder.path().to_owned() }));
+        assert_eq!(other, Some(WasmPolicyError::FolderInUse { path: directory.path().to_owned() }));
     }
-    let all = open(folder.path()).store.list();
+    let all = open(directory.path()).store.list();
     let names: Vec<_> = all.iter().map(|it| (it.module.as_str(), it.defaults.join(" "))).collect();
     assert_eq!(names, [("a", "1 2".to_owned()), ("b", "1".to_owned())]);
 
@@ -86,49 +86,49 @@ fn what_was_changed_on_the_disk_is_left_out_and_the_rest_is_there() {
     let mut bytes = fs::read(path("b@1.module")).unwrap();
     *bytes.last_mut().unwrap() ^= 1;
     fs::write(path("b@1.module"), bytes).unwrap();
-    let opened = open(folder.path());
+    let opened = open(directory.path());
     assert!(!path(".writing").exists());
     assert_eq!(opened.store.list(), all[..1]);
     // A skipped module stays on disk until it is pushed again.
     assert!(path("b@1.module").exists());
     opened.push(&module("b", "1")).unwrap();
     drop(opened);
-    assert_eq!(open(folder.path()).store.list(), all);
+    assert_eq!(open(directory.path()).store.list(), all);
 
     // Without a valid defaults file, callers must specify a version.
     fs::write(path("defaults"), b"nothing like it").unwrap();
-    let opened = open(folder.path());
+    let opened = open(directory.path());
     assert_eq!(opened.store.begin(&Entry::new("a", "run")).err(), Some(WasmError::NoDefault));
     assert!(opened.store.begin(&Entry::new("a", "run").version("1")).is_ok());
     assert!(opened.store.begin(&Entry::new("b", "run")).is_ok(), "a module's only version is its default");
 }
 
 #[test]
-fn a_key_that_is_not_allowed_any_more_runs_nothing() {
-    let folder = tempfile::tempdir().unwrap();
-    open(folder.path()).push(&module("a", "1")).unwrap();
+fn module_of_removed_signer_is_not_loaded() {
+    let directory = tempfile::tempdir().unwrap();
+    open(directory.path()).push(&module("a", "1")).unwrap();
     let other = Signer::from_seed(&[4; 32]).key();
-    let policy = WasmPolicy::kept_in(folder.path()).allow_signer("others", other);
+    let policy = WasmPolicy::kept_in(directory.path()).allow_signer("others", other);
     let opened = open_with(policy);
     assert_eq!(opened.store.list(), []);
     assert!(matches!(opened.push(&module("a", "1")), Err(WasmError::UnknownKey { .. })));
     drop(opened);
-    assert_eq!(open(folder.path()).store.list().len(), 1, "the module stays on disk");
+    assert_eq!(open(directory.path()).store.list().len(), 1, "the module stays on disk");
 }
 
 #[cfg(unix)]
 #[test]
-fn a_disk_that_takes_nothing_changes_nothing() {
-    let folder = tempfile::tempdir().unwrap();
-    let opened = open(folder.path());
+fn disk_error_changes_nothing() {
+    let directory = tempfile::tempdir().unwrap();
+    let opened = open(directory.path());
     opened.push(&module("a", "1")).unwrap();
     // A directory in place of the temporary file simulates a full disk.
-    fs::create_dir(folder.path().join(".writing")).unwrap();
+    fs::create_dir(directory.path().join(".writing")).unwrap();
     let before = opened.store.list();
     assert!(matches!(opened.push(&module("a", "2")), Err(WasmError::Disk { .. })));
     assert!(matches!(opened.store.remove("a", "1"), Err(WasmError::Disk { .. })));
     assert_eq!(opened.store.list(), before);
-    fs::remove_dir(folder.path().join(".writing")).unwrap();
+    fs::remove_dir(directory.path().join(".writing")).unwrap();
     opened.push(&module("a", "2")).unwrap();
     assert_eq!(
         opened.push(&module("a", "2")).unwrap().running,
@@ -153,7 +153,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 12, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_store_that_is_opened_again_is_what_it_was(
+    fn reopened_store_matches_model(
         actions in prop::collection::vec(prop_oneof![
             3 => (0_usize..8).prop_map(Action::Push),
             3 => (0_usize..8).prop_map(Action::Switch),
@@ -169,7 +169,7 @@ proptest! {
         let model = open_with(allowed(WasmPolicy::in_memory()));
         let mut opened = open(kept.path());
         for action in actions {
-            let on = |it: &Opened| {
+            let on = |it: &Fixture| {
                 let names = |at: usize| (&modules[at].announced.module, &modules[at].announced.version);
                 match action {
                     Action::Push(at) => it.push(&modules[at]).map(drop),

@@ -10,12 +10,12 @@ use crate::wire::{Declined, Offer, Wanted};
 
 impl ShardCore {
     /// Starts queued handovers, as far as the rate limit allows.
-    pub(super) fn start_giving(&mut self, now: Instant) {
+    pub(super) fn start_handovers(&mut self, now: Instant) {
         while let Some(worker) = self.moves.start_next(now) {
             if let Some(proxy) = self.proxies.get_mut(&worker) {
-                proxy.start_giving(now, self.owners.as_ref(), &mut self.effects);
+                proxy.start_handover(now, self.owners.as_ref(), &mut self.effects);
             }
-            self.note(&worker);
+            self.refresh(&worker);
         }
     }
 
@@ -25,10 +25,10 @@ impl ShardCore {
         let Some(proxy) = self.proxies.get_mut(worker) else { return };
         // If the request comes too early, the other node repeats it.
         if self.moves.start(now, worker) {
-            proxy.start_giving(now, self.owners.as_ref(), &mut self.effects);
+            proxy.start_handover(now, self.owners.as_ref(), &mut self.effects);
         }
         proxy.handle_wanted(now, by, wanted, &mut self.effects);
-        self.note(worker);
+        self.refresh(worker);
     }
 
     /// Handles a handover offer from a worker's current owner.
@@ -39,7 +39,7 @@ impl ShardCore {
             return self.effects.event(ControlEvent::Decline { to: from, declined });
         };
         proxy.handle_offer(now, from, offer, self.owners.as_ref(), &mut self.effects);
-        self.note(&worker);
+        self.refresh(&worker);
     }
 
     /// Handles another control node's refusal of a handover offer.
@@ -47,6 +47,6 @@ impl ShardCore {
         if let Some(proxy) = self.proxies.get_mut(&declined.worker) {
             proxy.handle_declined(now, by, declined, &mut self.effects);
         }
-        self.note(&declined.worker);
+        self.refresh(&declined.worker);
     }
 }

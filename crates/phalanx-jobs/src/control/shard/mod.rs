@@ -1,10 +1,10 @@
 //! A shard of proxies, which routes links, frames and calls to them and manages their timers.
 
-mod census;
 mod departure;
 mod handovers;
+mod link_state;
 mod moves;
-mod signs;
+mod queries;
 mod timers;
 mod traces;
 
@@ -17,12 +17,12 @@ use phalanx_base::{Generation, Lane, NodeId, Role};
 
 use self::moves::Moves;
 use self::timers::Timers;
-use super::boots::Returned;
+use super::boots::BatchResult;
 use super::drain::Draining;
-use super::mass::{Losses, Standing};
+use super::mass::{Losses, Presence};
 use super::{ControlEvent, Effects, HandledClasses, LinkEnd, Proxy, ProxyCall, WorkerLink};
 use crate::config::Config;
-use crate::ending::TaskEnding;
+use crate::exit_status::TaskEnding;
 use crate::outcome::{Outcome, Reason};
 use crate::ownership::Owners;
 use crate::session::LinkNumber;
@@ -164,13 +164,13 @@ impl ShardCore {
             self.draining = Some(Draining::new(now, hosted.map(|(worker, _)| worker.clone()).collect()));
         }
         for proxy in self.proxies.values_mut() {
-            proxy.follow_plan(now, self.owners.as_ref(), &mut self.effects);
+            proxy.apply_placement(now, self.owners.as_ref(), &mut self.effects);
         }
         let workers: Vec<NodeId> = self.proxies.keys().cloned().collect();
         for worker in workers {
-            self.note(&worker);
+            self.refresh(&worker);
         }
-        self.start_giving(now);
+        self.start_handovers(now);
     }
 
     /// Handles a new link to a worker.
@@ -182,7 +182,7 @@ impl ShardCore {
             let event =
                 ControlEvent::CloseLink(link.link, "this control node hosts as many workers as it can");
             return self.effects.event(event);
-        } else if self.proxies.get(&worker).is_some_and(Proxy::is_of_control) {
+        } else if self.proxies.get(&worker).is_some_and(Proxy::is_control_node) {
             // The control node may have lost its link only briefly, so its tasks must not be treated as lost.
             return self.effects.event(ControlEvent::CloseLink(link.link, "a control node has this name"));
         }
@@ -192,13 +192,13 @@ impl ShardCore {
             .entry(worker.clone())
             .or_insert_with(|| Proxy::new(worker.clone(), self.handled.clone()));
         proxy.handle_link(now, link, &self.config, self.owners.as_ref(), &mut self.effects);
-        self.note(&worker);
+        self.refresh(&worker);
     }
 
     /// Drops the proxy of a worker that used a control node's name. A worker's credential is weaker, so its
     /// reports must not affect the real control node.
     fn forget_impostor(&mut self, now: Instant, control: &NodeId) {
-        if let Some(proxy) = self.proxies.get(control).filter(|proxy| !proxy.is_of_control()) {
+        if let Some(proxy) = self.proxies.get(control).filter(|proxy| !proxy.is_control_node()) {
             if let Some(link) = proxy.link_id() {
                 self.handle_link_lost(now, link, false);
             }
@@ -218,11 +218,11 @@ impl ShardCore {
         let Some(worker) = self.links.remove(&link) else { return };
         if let Some(proxy) = self.proxies.get_mut(&worker) {
             proxy.handle_link_ended(now, link, end, &mut self.effects);
-            if proxy.is_blank() {
+            if proxy.is_disposable() {
                 return self.drop_proxy(&worker);
             }
         }
-        self.note(&worker);
+        self.refresh(&worker);
     }
 
     /// Handles a frame received on a link. Closes the link if the peer violates the protocol.
@@ -247,7 +247,7 @@ impl ShardCore {
             // A routine frame never moves the proxy's timer earlier.
             return;
         }
-        self.note(&worker);
+        self.refresh(&worker);
     }
 
     /// Drops a lost worker's state immediately, because an operator has declared that it will not return. A
@@ -264,9 +264,9 @@ impl ShardCore {
     /// Removes a proxy and emits [`ControlEvent::Forgotten`].
     fn drop_proxy(&mut self, worker: &NodeId) {
         if let Some(proxy) = self.proxies.remove(worker) {
-            self.losses.change(worker, proxy.counted, Standing::Away);
+            self.losses.change(worker, proxy.counted, Presence::Away);
         }
-        self.note(worker);
+        self.refresh(worker);
         self.effects.event(ControlEvent::Forgotten(worker.clone()));
     }
 
@@ -279,7 +279,7 @@ impl ShardCore {
                 self.effects.event(ControlEvent::Reply(call.id, outcome));
             }
         }
-        self.note_call(worker);
+        self.refresh_after_call(worker);
     }
 
     /// Cancels a call whose caller has stopped waiting.
@@ -300,10 +300,10 @@ impl ShardCore {
         checkpoint: Option<Bytes>,
     ) {
         if let Some(proxy) = self.proxies.get_mut(worker) {
-            let returned = Returned { generation, task, through, checkpoint };
-            proxy.handle_returned(now, returned, &mut self.effects);
+            let result = BatchResult { generation, task, through, checkpoint };
+            proxy.handle_returned(now, result, &mut self.effects);
         }
-        self.note(worker);
+        self.refresh(worker);
     }
 
     /// Returns the next frame to send.
@@ -314,7 +314,7 @@ impl ShardCore {
     /// Returns the next human-readable exit status of a task. Each is available before the corresponding
     /// [`ControlEvent::TaskEnded`].
     pub fn poll_ending(&mut self) -> Option<(NodeId, TaskId, TaskEnding)> {
-        self.effects.endings.pop_front()
+        self.effects.exit_statuses.pop_front()
     }
 
     /// Returns the next event for the I/O driver to act on.
@@ -336,18 +336,18 @@ impl ShardCore {
             if proxy.handle_timeout(now, self.owners.as_ref(), &mut self.effects) {
                 self.drop_proxy(&worker);
             } else {
-                self.note(&worker);
+                self.refresh(&worker);
             }
         }
         self.losses.handle_timeout(now);
-        self.start_giving(now);
+        self.start_handovers(now);
     }
 
     /// A cheaper [`refresh`](Self::refresh) for use after a call has started, which can only change the
     /// proxy's timer.
-    fn note_call(&mut self, worker: &NodeId) {
+    fn refresh_after_call(&mut self, worker: &NodeId) {
         if self.draining.is_some() {
-            return self.note(worker);
+            return self.refresh(worker);
         }
         if let Some(next) = self.proxies.get(worker).and_then(|proxy| proxy.in_flight.poll_timeout()) {
             self.timers.set(worker, next);
@@ -356,23 +356,23 @@ impl ShardCore {
 
     /// Updates the shard's indexes for a proxy: its timer, its place in the handover queue, and the drain and
     /// loss counts.
-    fn note(&mut self, worker: &NodeId) {
+    fn refresh(&mut self, worker: &NodeId) {
         let proxy = self.proxies.get_mut(worker);
-        self.moves.note(worker, proxy.as_deref(), self.owners.as_ref());
+        self.moves.update(worker, proxy.as_deref(), self.owners.as_ref());
         if let Some(draining) = &mut self.draining {
-            draining.note(worker, proxy.as_deref());
+            draining.update(worker, proxy.as_deref());
         }
         let Some(proxy) = proxy else { return self.timers.remove(worker) };
         // A leaving node closes its links on purpose, so its workers do not count as lost.
-        let standing = match proxy.standing() {
-            Standing::Missing(_) if self.owners.is_leaving() => Standing::Away,
-            standing => standing,
+        let presence = match proxy.presence() {
+            Presence::Missing(_) if self.owners.is_leaving() => Presence::Away,
+            presence => presence,
         };
-        if standing != proxy.counted {
-            self.losses.change(worker, std::mem::replace(&mut proxy.counted, standing), standing);
+        if presence != proxy.counted {
+            self.losses.change(worker, std::mem::replace(&mut proxy.counted, presence), presence);
         }
-        let look = proxy.poll_session().map(|at| self.timers.next_look(at));
-        if let Some(next) = [proxy.poll_timeout(), look].into_iter().flatten().min() {
+        let check_at = proxy.poll_session().map(|at| self.timers.next_check(at));
+        if let Some(next) = [proxy.poll_timeout(), check_at].into_iter().flatten().min() {
             self.timers.set(worker, next);
         }
     }

@@ -16,11 +16,11 @@ pub(super) struct Moves {
     /// The workers queued for a handover.
     waiting: BTreeSet<NodeId>,
     /// The workers whose handover failed. They are retried round-robin, after those in `waiting`.
-    waiting_again: BTreeSet<NodeId>,
+    retrying: BTreeSet<NodeId>,
     /// The worker in `retrying` that was retried last.
-    tried_again: Option<NodeId>,
+    last_retried: Option<NodeId>,
     /// The workers whose handover is in flight.
-    under_way: BTreeSet<NodeId>,
+    in_flight: BTreeSet<NodeId>,
 }
 
 impl Moves {
@@ -29,9 +29,9 @@ impl Moves {
         Self {
             pacer: Pacer::new(settle, shards),
             waiting: BTreeSet::new(),
-            waiting_again: BTreeSet::new(),
-            tried_again: None,
-            under_way: BTreeSet::new(),
+            retrying: BTreeSet::new(),
+            last_retried: None,
+            in_flight: BTreeSet::new(),
         }
     }
 
@@ -41,47 +41,47 @@ impl Moves {
     }
 
     /// Updates a worker's place in the queues after its proxy has changed or been removed.
-    pub(super) fn note(&mut self, worker: &NodeId, proxy: Option<&Proxy>, owners: &dyn Owners) {
-        let wants_to_give = proxy.is_some_and(|proxy| proxy.wants_to_give(owners));
-        let has_failed = proxy.is_some_and(Proxy::has_failed_to_give);
-        set_member(&mut self.waiting, worker, wants_to_give && !has_failed);
-        set_member(&mut self.waiting_again, worker, wants_to_give && has_failed);
-        set_member(&mut self.under_way, worker, proxy.is_some_and(Proxy::is_moving));
+    pub(super) fn update(&mut self, worker: &NodeId, proxy: Option<&Proxy>, owners: &dyn Owners) {
+        let needs_handover = proxy.is_some_and(|proxy| proxy.needs_handover(owners));
+        let has_failed = proxy.is_some_and(Proxy::last_handover_failed);
+        set_member(&mut self.waiting, worker, needs_handover && !has_failed);
+        set_member(&mut self.retrying, worker, needs_handover && has_failed);
+        set_member(&mut self.in_flight, worker, proxy.is_some_and(Proxy::is_moving));
     }
 
     /// Returns the next queued worker, if the rate limit allows a handover now.
     pub(super) fn start_next(&mut self, now: Instant) -> Option<NodeId> {
         let worker = self.next_waiting()?;
-        if !self.pacer.start(now, self.under_way.len()) {
+        if !self.pacer.start(now, self.in_flight.len()) {
             return None;
         }
-        if self.waiting_again.contains(&worker) {
-            self.tried_again = Some(worker.clone());
+        if self.retrying.contains(&worker) {
+            self.last_retried = Some(worker.clone());
         }
         Some(worker)
     }
 
     /// Returns whether `worker` is queued and the rate limit allows its handover now, ahead of its turn.
     pub(super) fn start(&mut self, now: Instant, worker: &NodeId) -> bool {
-        let waits = self.waiting.contains(worker) || self.waiting_again.contains(worker);
-        waits && self.pacer.start(now, self.under_way.len())
+        let waits = self.waiting.contains(worker) || self.retrying.contains(worker);
+        waits && self.pacer.start(now, self.in_flight.len())
     }
 
     /// Returns when the next queued handover may start.
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        let waits = !self.waiting.is_empty() || !self.waiting_again.is_empty();
-        if waits { self.pacer.poll_timeout(self.under_way.len()) } else { None }
+        let waits = !self.waiting.is_empty() || !self.retrying.is_empty();
+        if waits { self.pacer.poll_timeout(self.in_flight.len()) } else { None }
     }
 
     /// Returns the number of queued workers.
     pub(super) fn waiting(&self) -> usize {
-        self.waiting.len() + self.waiting_again.len()
+        self.waiting.len() + self.retrying.len()
     }
 
     fn next_waiting(&self) -> Option<NodeId> {
-        let after = self.tried_again.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
-        let mut again = self.waiting_again.range::<NodeId, _>((after, Bound::Unbounded));
-        let next = self.waiting.first().or_else(|| again.next()).or_else(|| self.waiting_again.first());
+        let after = self.last_retried.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
+        let mut again = self.retrying.range::<NodeId, _>((after, Bound::Unbounded));
+        let next = self.waiting.first().or_else(|| again.next()).or_else(|| self.retrying.first());
         next.cloned()
     }
 }

@@ -7,7 +7,7 @@ use phalanx_base::NodeId;
 
 /// The granularity of heartbeat checks. Batching the checks of thousands of sessions keeps the node's thread
 /// from waking hundreds of times per second.
-const SESSION_LOOK_INTERVAL: Duration = Duration::from_millis(250);
+const SESSION_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The next wake-up time of each proxy.
 ///
@@ -16,9 +16,9 @@ const SESSION_LOOK_INTERVAL: Duration = Duration::from_millis(250);
 #[derive(Debug, Default)]
 pub(super) struct Timers {
     order: BTreeSet<(Instant, NodeId)>,
-    of: BTreeMap<NodeId, Instant>,
+    by_worker: BTreeMap<NodeId, Instant>,
     /// The origin of the grid on which heartbeat checks are scheduled.
-    looks_since: Option<Instant>,
+    checks_since: Option<Instant>,
 }
 
 impl Timers {
@@ -34,26 +34,27 @@ impl Timers {
     }
 
     pub(super) fn set(&mut self, worker: &NodeId, wanted: Instant) {
-        if self.of.get(worker).is_none_or(|at| wanted < *at) {
+        if self.by_worker.get(worker).is_none_or(|at| wanted < *at) {
             self.remove(worker);
-            self.of.insert(worker.clone(), wanted);
+            self.by_worker.insert(worker.clone(), wanted);
             self.order.insert((wanted, worker.clone()));
         }
     }
 
     /// Rounds `at` up to the time of the next batched heartbeat check.
-    pub(super) fn next_look(&mut self, at: Instant) -> Instant {
+    pub(super) fn next_check(&mut self, at: Instant) -> Instant {
         // A new session has a later first check than an established one, so a subsequent `at` may precede the
         // origin.
-        let since = self.looks_since.map_or(at, |since| since.min(at));
-        self.looks_since = Some(since);
-        let looks = at.saturating_duration_since(since).as_nanos().div_ceil(SESSION_LOOK_INTERVAL.as_nanos());
+        let since = self.checks_since.map_or(at, |since| since.min(at));
+        self.checks_since = Some(since);
+        let checks =
+            at.saturating_duration_since(since).as_nanos().div_ceil(SESSION_CHECK_INTERVAL.as_nanos());
         // The count overflows a `u32` only after 30 years.
-        since + SESSION_LOOK_INTERVAL * u32::try_from(looks).unwrap_or(u32::MAX)
+        since + SESSION_CHECK_INTERVAL * u32::try_from(checks).unwrap_or(u32::MAX)
     }
 
     pub(super) fn remove(&mut self, worker: &NodeId) {
-        if let Some(at) = self.of.remove(worker) {
+        if let Some(at) = self.by_worker.remove(worker) {
             self.order.remove(&(at, worker.clone()));
         }
     }

@@ -7,7 +7,7 @@ use tokio::sync::{Mutex, mpsc, oneshot};
 
 use crate::class::Nothing;
 use crate::context::RequestContext;
-use crate::driver::operations::{Asked, OperationsHandler};
+use crate::driver::operations::{OperationRequest, OperationsHandler};
 use crate::driver::worker::Input;
 use crate::handler::JobHandler;
 use crate::operations::{NodeInfo, Operation, OperationReply, Operations};
@@ -26,7 +26,8 @@ impl DrainHandler {
     /// control node ever sees the worker ready.
     pub(super) fn new(inbox: &mpsc::Sender<Input>, store: Option<Arc<dyn DrainStore>>) -> Self {
         if store.as_ref().is_some_and(|store| store.is_drained()) {
-            let standby = Asked { operation: Operation::Standby, call: None, reply: oneshot::channel().0 };
+            let standby =
+                OperationRequest { operation: Operation::Standby, call: None, reply: oneshot::channel().0 };
             let is_queued = inbox.try_send(Input::Operation(standby)).is_ok();
             assert!(is_queued, "the inbox of a worker that has not started must have capacity");
         }
@@ -35,10 +36,10 @@ impl DrainHandler {
 
     /// Runs one operation. Returns `None` if the worker has stopped.
     async fn operate(&self, operation: Operation) -> Option<OperationReply> {
-        let (reply, answer) = oneshot::channel();
-        let asked = Asked { operation, call: None, reply };
-        self.operations.inbox.upgrade()?.send(Input::Operation(asked)).await.ok()?;
-        answer.await.ok()
+        let (reply, response) = oneshot::channel();
+        let request = OperationRequest { operation, call: None, reply };
+        self.operations.inbox.upgrade()?.send(Input::Operation(request)).await.ok()?;
+        response.await.ok()
     }
 
     async fn make_ready(&self) -> Option<OperationReply> {

@@ -45,7 +45,7 @@ pub(in crate::driver) enum Input {
     DirectCarrier(NodeId, oneshot::Sender<Option<Arc<dyn Carrier>>>),
     List(NodeId, List, oneshot::Sender<Listed>),
     /// Sends a handover message, which gets no response.
-    Tell(NodeId, Message),
+    Handover(NodeId, Message),
 }
 
 /// The response to [`Input::ReviewRoutes`].

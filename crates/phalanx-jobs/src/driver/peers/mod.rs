@@ -4,8 +4,8 @@
 //! stream. A node therefore has two streams per peer, and the stream determines which side may send requests.
 //! Without a direct link, the streams go through a [`relay`].
 
-mod asked;
 mod input;
+mod pending;
 pub(super) mod relay;
 mod routes;
 
@@ -18,12 +18,12 @@ use futures_util::{FutureExt, StreamExt};
 use phalanx_base::{Lane, NodeId, TraceParent};
 use tokio::sync::{mpsc, oneshot};
 
-use self::asked::Asked;
 pub(super) use self::input::{Input, TracedForward};
+use self::pending::PendingRequests;
 use self::routes::Routes;
 use super::alarm::Alarm;
-use super::reply::{Answer, Reply, answer};
-use super::shards::Local;
+use super::reply::{Reply, Response, outcome_response};
+use super::shards::LocalShards;
 use super::streams::{StreamEvent, Streams};
 use super::{BURST_MAX, now, shard};
 use crate::carrier::Carrier;
@@ -44,52 +44,52 @@ const PEER_CALLS_MAX: usize = 65_536;
 const REMAINING_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 pub(super) struct Peers {
-    local: Local,
+    local: LocalShards,
     inbox: mpsc::Receiver<Input>,
     /// The streams that this node opened to send requests.
-    asking: Streams,
+    outbound: Streams,
     /// The streams that other nodes opened, on which this node responds.
-    answering: Streams,
+    inbound: Streams,
     routes: Routes,
-    asked: Asked,
+    pending: PendingRequests,
     alarm: Alarm,
     /// The outcomes of calls forwarded by other nodes. Each in-flight call reserves a slot.
-    outcomes: mpsc::Receiver<Answer>,
-    outcome_places: mpsc::Sender<Answer>,
+    outcomes: mpsc::Receiver<Response>,
+    outcome_sender: mpsc::Sender<Response>,
     /// Responses that need asynchronous work beyond a proxy's reply.
-    answers: FuturesUnordered<BoxFuture<'static, Answer>>,
+    responses: FuturesUnordered<BoxFuture<'static, Response>>,
 }
 
 impl Peers {
-    pub(super) fn new(local: Local, inbox: mpsc::Receiver<Input>) -> Self {
-        let (outcome_places, outcomes) = mpsc::channel(PEER_CALLS_MAX);
+    pub(super) fn new(local: LocalShards, inbox: mpsc::Receiver<Input>) -> Self {
+        let (outcome_sender, outcomes) = mpsc::channel(PEER_CALLS_MAX);
         Self {
             local,
             inbox,
-            asking: Streams::new(Some(Opening::Peer)),
-            answering: Streams::new(None),
+            outbound: Streams::new(Some(Opening::Peer)),
+            inbound: Streams::new(None),
             routes: Routes::default(),
-            asked: Asked::default(),
+            pending: PendingRequests::default(),
             alarm: Alarm::default(),
             outcomes,
-            outcome_places,
-            answers: FuturesUnordered::new(),
+            outcome_sender,
+            responses: FuturesUnordered::new(),
         }
     }
 
     pub(super) async fn run(mut self) {
-        while self.turn().await {}
+        while self.step().await {}
     }
 
-    async fn turn(&mut self) -> bool {
-        self.alarm.set(self.asked.poll_timeout());
-        let (mut answer, mut heard, mut question, mut input) = (None, None, None, None);
+    async fn step(&mut self) -> bool {
+        self.alarm.set(self.pending.poll_timeout());
+        let (mut completed, mut response, mut request, mut input) = (None, None, None, None);
         tokio::select! {
             biased;
-            Some(first) = self.outcomes.recv() => answer = Some(first),
-            Some(first) = self.answers.next() => answer = Some(first),
-            event = self.asking.next() => heard = Some(event),
-            event = self.answering.next() => question = Some(event),
+            Some(first) = self.outcomes.recv() => completed = Some(first),
+            Some(first) = self.responses.next() => completed = Some(first),
+            event = self.outbound.next() => response = Some(event),
+            event = self.inbound.next() => request = Some(event),
             message = self.inbox.recv() => match message {
                 Some(message) => input = Some(message),
                 None => return false,
@@ -97,46 +97,46 @@ impl Peers {
             () = self.alarm.wait() => {}
         }
         let are_full = [
-            self.take_answers(answer),
-            self.take_heard(heard),
-            self.take_questions(question),
+            self.take_completed(completed),
+            self.take_responses(response),
+            self.take_requests(request),
             self.take_inputs(input),
         ];
         // Check on every iteration, because a busy node would never select the alarm branch.
-        if self.asked.poll_timeout().is_some_and(|at| at <= now()) {
-            self.asked.handle_timeout(now());
+        if self.pending.poll_timeout().is_some_and(|at| at <= now()) {
+            self.pending.handle_timeout(now());
         }
         if are_full.contains(&true) {
-            self.asking.flush();
-            self.answering.give_way().await;
+            self.outbound.flush();
+            self.inbound.flush_and_yield().await;
         }
         true
     }
 
     // Each of these methods handles a burst from one source and returns whether more may be waiting.
 
-    fn take_answers(&mut self, mut first: Option<Answer>) -> bool {
+    fn take_completed(&mut self, mut first: Option<Response>) -> bool {
         for _ in 0..BURST_MAX {
             let next = first.take().or_else(|| self.outcomes.try_recv().ok());
-            let next = next.or_else(|| self.answers.next().now_or_never().flatten());
+            let next = next.or_else(|| self.responses.next().now_or_never().flatten());
             let Some((link, frame)) = next else { return false };
-            self.answer(link, frame);
+            self.send_response(link, frame);
         }
         true
     }
 
-    fn take_heard(&mut self, mut first: Option<StreamEvent>) -> bool {
+    fn take_responses(&mut self, mut first: Option<StreamEvent>) -> bool {
         for _ in 0..BURST_MAX {
-            let Some(event) = first.take().or_else(|| self.asking.ready()) else { return false };
-            self.handle_answer(event);
+            let Some(event) = first.take().or_else(|| self.outbound.ready()) else { return false };
+            self.handle_response(event);
         }
         true
     }
 
-    fn take_questions(&mut self, mut first: Option<StreamEvent>) -> bool {
+    fn take_requests(&mut self, mut first: Option<StreamEvent>) -> bool {
         for _ in 0..BURST_MAX {
-            let Some(event) = first.take().or_else(|| self.answering.ready()) else { return false };
-            self.handle_question(event);
+            let Some(event) = first.take().or_else(|| self.inbound.ready()) else { return false };
+            self.handle_request(event);
         }
         true
     }
@@ -153,36 +153,36 @@ impl Peers {
         match input {
             Input::Link(carrier) => {
                 self.routes.direct.insert(carrier.peer().node.clone(), carrier.id());
-                self.asking.add_link(carrier.clone());
-                self.answering.add_link(carrier);
+                self.outbound.add_link(carrier.clone());
+                self.inbound.add_link(carrier);
             }
             Input::LinkLost(link) => self.forget_link(link),
-            Input::Stream(link, stream) => self.answering.insert(link, Lane::Request, stream),
+            Input::Stream(link, stream) => self.inbound.insert(link, Lane::Request, stream),
             Input::RelayOpened(carrier, stream) => self.add_outgoing_relay(carrier, stream),
             Input::RelayAccepted(carrier, stream) => self.add_incoming_relay(carrier, stream),
             Input::ReviewRoutes { live, reply } => drop(reply.send(self.review_routes(live))),
             Input::Forward { control, forward, deadline, reply } => {
                 if let Some(link) = self.begin_forward(control, &forward, deadline, reply) {
-                    self.ask(link, forward);
+                    self.send_request(link, forward);
                 }
             }
             Input::TracedForward(traced) => {
                 let TracedForward { control, forward, trace, deadline, reply } = *traced;
                 let Some(link) = self.begin_forward(control, &forward, deadline, reply) else { return };
-                if self.asking.carrier(link).is_some_and(|carrier| carrier.wire() >= TRACES_SINCE) {
-                    self.ask_in_frame(link, forward.to_traced_frame(&trace));
+                if self.outbound.carrier(link).is_some_and(|carrier| carrier.wire() >= TRACES_SINCE) {
+                    self.send_request_frame(link, forward.to_traced_frame(&trace));
                 } else {
-                    self.ask(link, forward);
+                    self.send_request(link, forward);
                 }
             }
             Input::Cancel(control, cancel) => {
-                self.asked.cancel(&cancel.id);
-                self.ask_control(&control, cancel);
+                self.pending.cancel(&cancel.id);
+                self.send_to_control(&control, cancel);
             }
             Input::Locate { control, worker, reply } => {
                 let Some(link) = self.routes.for_request(&control) else { return };
-                if self.asked.note_locate(link, worker.clone(), reply) {
-                    self.ask(link, Locate(worker));
+                if self.pending.register_locate(link, worker.clone(), reply) {
+                    self.send_request(link, Locate(worker));
                 }
             }
             Input::Carrier(control, reply) => {
@@ -193,28 +193,28 @@ impl Peers {
             }
             Input::List(control, list, reply) => {
                 let Some(link) = self.routes.for_request(&control) else { return };
-                if self.asked.note_list(link, list.question, reply) {
-                    self.ask(link, list);
+                if self.pending.register_list(link, list.question, reply) {
+                    self.send_request(link, list);
                 }
             }
             // An offer is the response to a handover request, so it uses that request's stream.
-            Input::Tell(control, offer @ Message::Offer(_)) => {
-                let Some(link) = self.routes.for_answer(&control) else { return };
-                self.answer(link, offer.to_frame());
+            Input::Handover(control, offer @ Message::Offer(_)) => {
+                let Some(link) = self.routes.for_response(&control) else { return };
+                self.send_response(link, offer.to_frame());
             }
-            Input::Tell(control, question) => self.ask_control(&control, question),
+            Input::Handover(control, request) => self.send_to_control(&control, request),
         }
     }
 
     /// Sends a message to a control node, or drops it if there is no route.
-    fn ask_control(&mut self, control: &NodeId, message: impl Into<Message>) {
+    fn send_to_control(&mut self, control: &NodeId, message: impl Into<Message>) {
         if let Some(link) = self.routes.for_request(control) {
-            self.ask(link, message);
+            self.send_request(link, message);
         }
     }
 
     fn carrier(&self, link: LinkNumber) -> Option<Arc<dyn Carrier>> {
-        self.asking.carrier(link).cloned()
+        self.outbound.carrier(link).cloned()
     }
 
     /// Registers the caller of a forwarded call. Returns the link to send the call on, or `None` if the call
@@ -230,45 +230,45 @@ impl Peers {
             drop(reply.send(Outcome::NotExecuted(Reason::OwnerUnreachable(control))));
             return None;
         };
-        self.asked.note_call(link, forward.id.clone(), deadline, reply).then_some(link)
+        self.pending.register_call(link, forward.id.clone(), deadline, reply).then_some(link)
     }
 
-    fn ask(&mut self, link: LinkNumber, message: impl Into<Message>) {
-        self.ask_in_frame(link, message.into().to_frame());
+    fn send_request(&mut self, link: LinkNumber, message: impl Into<Message>) {
+        self.send_request_frame(link, message.into().to_frame());
     }
 
-    fn ask_in_frame(&mut self, link: LinkNumber, frame: Frame) {
-        if !self.asking.push(link, Lane::Request, frame) {
+    fn send_request_frame(&mut self, link: LinkNumber, frame: Frame) {
+        if !self.outbound.push(link, Lane::Request, frame) {
             self.close_link(link, "the control node is not reading its stream");
         }
     }
 
-    fn answer(&mut self, link: LinkNumber, frame: Frame) {
-        if !self.answering.push(link, Lane::Request, frame) {
+    fn send_response(&mut self, link: LinkNumber, frame: Frame) {
+        if !self.inbound.push(link, Lane::Request, frame) {
             self.close_link(link, "the control node is not reading its stream");
         }
     }
 
     /// Handles a response on a stream that this node opened.
-    fn handle_answer(&mut self, event: StreamEvent) {
+    fn handle_response(&mut self, event: StreamEvent) {
         let (link, frame) = match event {
             StreamEvent::Frame(link, _, frame) => (link, frame),
             StreamEvent::Lost(link) => return self.close_link(link, "a stream was lost"),
         };
         match Message::from_frame(&frame) {
-            Ok(Message::ForwardOutcome(outcome)) => self.asked.handle_outcome(outcome),
-            Ok(Message::Located(located)) => self.asked.handle_located(link, located),
-            Ok(Message::Listed(listed)) => self.asked.handle_listed(link, listed),
+            Ok(Message::ForwardOutcome(outcome)) => self.pending.handle_outcome(outcome),
+            Ok(Message::Located(located)) => self.pending.handle_located(link, located),
+            Ok(Message::Listed(listed)) => self.pending.handle_listed(link, listed),
             Ok(Message::Offer(offer)) => {
                 let worker = offer.worker.clone();
-                self.tell_shard(link, &worker, |from| shard::Input::Offer(from, offer));
+                self.send_to_shard(link, &worker, |from| shard::Input::Offer(from, offer));
             }
             _ => self.refuse(link, &frame),
         }
     }
 
     /// Handles a request on a stream that another control node opened.
-    fn handle_question(&mut self, event: StreamEvent) {
+    fn handle_request(&mut self, event: StreamEvent) {
         let (link, frame) = match event {
             StreamEvent::Frame(link, _, frame) => (link, frame),
             StreamEvent::Lost(link) => return self.close_link(link, "a stream was lost"),
@@ -279,26 +279,26 @@ impl Peers {
         match Message::from_frame(&frame) {
             Ok(Message::Forward(forward)) => self.handle_forward(link, forward, None),
             // Drop requests beyond the concurrency limit. The peer then treats this node as unreachable.
-            Ok(Message::List(_) | Message::Locate(_)) if self.answers.len() >= PEER_CALLS_MAX => {}
+            Ok(Message::List(_) | Message::Locate(_)) if self.responses.len() >= PEER_CALLS_MAX => {}
             Ok(Message::ForwardCancel(cancel)) => self.local.cancel(cancel.worker, cancel.id),
             Ok(Message::List(List { question, after })) => {
                 let local = self.local.clone();
-                self.answers.push(Box::pin(async move {
+                self.responses.push(Box::pin(async move {
                     let (workers, more) = local.page(after).await;
                     (link, Message::from(Listed { question, workers, more }).to_frame())
                 }));
             }
             Ok(Message::Wanted(wanted)) => {
                 let worker = wanted.worker.clone();
-                self.tell_shard(link, &worker, |by| shard::Input::Wanted(by, wanted));
+                self.send_to_shard(link, &worker, |by| shard::Input::Wanted(by, wanted));
             }
             Ok(Message::Declined(declined)) => {
                 let worker = declined.worker.clone();
-                self.tell_shard(link, &worker, |by| shard::Input::Declined(by, declined));
+                self.send_to_shard(link, &worker, |by| shard::Input::Declined(by, declined));
             }
             Ok(Message::Locate(Locate(worker))) => {
                 let local = self.local.clone();
-                self.answers.push(Box::pin(async move {
+                self.responses.push(Box::pin(async move {
                     let hosting = local.hosting(&worker).await;
                     (link, Message::from(Located { worker, hosting }).to_frame())
                 }));
@@ -317,30 +317,30 @@ impl Peers {
 
     fn handle_forward(&mut self, link: LinkNumber, forward: Forward, trace: Option<TraceParent>) {
         let Forward { worker, id, generation, remaining_ms, verb } = forward;
-        let place = self.outcome_places.clone().try_reserve_owned().ok();
-        let Some(place) = place.filter(|_| self.answers.len() < PEER_CALLS_MAX) else {
+        let permit = self.outcome_sender.clone().try_reserve_owned().ok();
+        let Some(permit) = permit.filter(|_| self.responses.len() < PEER_CALLS_MAX) else {
             let outcome = Outcome::NotExecuted(Reason::Busy(Cap::CallsInFlight));
-            let (link, frame) = answer(link, id, outcome);
-            return self.answer(link, frame);
+            let (link, frame) = outcome_response(link, id, outcome);
+            return self.send_response(link, frame);
         };
         let deadline = now() + Duration::from_millis(remaining_ms).min(REMAINING_MAX);
         let call = ProxyCall { id, generation, deadline, verb };
-        let reply = Reply::Control(link, place).in_trace(trace);
+        let reply = Reply::Control(link, permit).in_trace(trace);
         if let Err(refused) = self.local.begin_call(&worker, call, reply) {
             let local = self.local.clone();
-            self.answers.push(Box::pin(async move {
+            self.responses.push(Box::pin(async move {
                 let id = refused.id.clone();
                 let outcome = local.call(&worker, *refused, trace).await;
-                answer(link, id, outcome)
+                outcome_response(link, id, outcome)
             }));
         }
     }
 
     /// Passes a handover message to the worker's shard. If the inbox is full, the message is dropped and the
     /// peer repeats it.
-    fn tell_shard(&self, link: LinkNumber, worker: &NodeId, input: impl FnOnce(NodeId) -> shard::Input) {
-        if let Some(carrier) = self.asking.carrier(link) {
-            self.local.tell(worker, input(carrier.peer().node.clone()));
+    fn send_to_shard(&self, link: LinkNumber, worker: &NodeId, input: impl FnOnce(NodeId) -> shard::Input) {
+        if let Some(carrier) = self.outbound.carrier(link) {
+            self.local.try_send(worker, input(carrier.peer().node.clone()));
         }
     }
 
@@ -350,17 +350,17 @@ impl Peers {
     }
 
     fn close_link(&mut self, link: LinkNumber, why: &str) {
-        if let Some(carrier) = self.asking.carrier(link) {
+        if let Some(carrier) = self.outbound.carrier(link) {
             carrier.close(why);
         }
         self.forget_link(link);
     }
 
     fn forget_link(&mut self, link: LinkNumber) {
-        self.asking.remove_link(link);
-        self.answering.remove_link(link);
+        self.outbound.remove_link(link);
+        self.inbound.remove_link(link);
         self.routes.remove(link);
-        self.asked.forget_link(link);
+        self.pending.forget_link(link);
     }
 }
 

@@ -26,7 +26,7 @@ use crate::wire::{Frame, Opening, RELAYS_SINCE, RelayHeader};
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long the target may take to respond through one relay.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How many relays one search tries for each target. The next search tries the next ones, so that a dead node costs a large cluster
 /// little until it is declared down.
@@ -114,9 +114,9 @@ pub(in crate::driver) async fn maintain(
         let view = owners.borrow().clone();
         let mut live = view.controls();
         live.retain(|control| !view.is_me(control) && !view.is_down(control));
-        let (reply, answer) = oneshot::channel();
-        send(&peers, Input::ReviewRoutes { live, reply }).await;
-        let Ok(Review { unreached, direct: mut relays }) = answer.await else { return };
+        let (reply, response) = oneshot::channel();
+        send_input(&peers, Input::ReviewRoutes { live, reply }).await;
+        let Ok(Review { unreached, direct: mut relays }) = response.await else { return };
         relays.retain(|relay| relay.wire() >= RELAYS_SINCE);
         let first = search.wrapping_mul(TRIES_MAX).checked_rem(relays.len()).unwrap_or(0);
         relays.rotate_left(first);
@@ -133,17 +133,17 @@ async fn connect(
     numbers: &LinkNumbers,
 ) {
     for via in relays {
-        let opened = timeout(ANSWER_TIMEOUT, open(via.as_ref(), target, Lane::Request)).await;
+        let opened = timeout(RESPONSE_TIMEOUT, open(via.as_ref(), target, Lane::Request)).await;
         let Ok(Ok((mut stream, peer, wire))) = opened else { continue };
         if stream.sink.send(&[Opening::Peer.to_frame()]).await.is_ok() {
             tracing::info!(%peer, relay = %via.peer(), "no direct link to a control node: relaying calls");
             let link = RelayedLink::new(numbers.next(), via.clone(), peer, wire);
-            return send(peers, Input::RelayOpened(Arc::new(link), stream)).await;
+            return send_input(peers, Input::RelayOpened(Arc::new(link), stream)).await;
         }
     }
 }
 
-async fn send(peers: &mpsc::WeakSender<Input>, input: Input) {
+async fn send_input(peers: &mpsc::WeakSender<Input>, input: Input) {
     if let Some(peers) = peers.upgrade() {
         // A stopped service needs no routes.
         let _ = peers.send(input).await;

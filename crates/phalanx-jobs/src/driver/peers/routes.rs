@@ -26,7 +26,7 @@ impl Routes {
     }
 
     /// Returns the link on which `control` sends its requests.
-    pub(super) fn for_answer(&self, control: &NodeId) -> Option<LinkNumber> {
+    pub(super) fn for_response(&self, control: &NodeId) -> Option<LinkNumber> {
         self.direct.get(control).or_else(|| self.incoming.get(control)).copied()
     }
 
@@ -37,7 +37,7 @@ impl Routes {
 
     pub(super) fn remove(&mut self, link: LinkNumber) {
         for links in [&mut self.direct, &mut self.outgoing, &mut self.incoming] {
-            links.retain(|_, of| *of != link);
+            links.retain(|_, known| *known != link);
         }
     }
 }
@@ -46,8 +46,8 @@ impl Peers {
     pub(super) fn add_outgoing_relay(&mut self, carrier: Arc<dyn Carrier>, stream: Stream) {
         let link = carrier.id();
         self.routes.outgoing.insert(carrier.peer().node.clone(), link);
-        self.asking.add_link(carrier);
-        self.asking.insert(link, Lane::Request, relay::lost_at_end(stream));
+        self.outbound.add_link(carrier);
+        self.outbound.insert(link, Lane::Request, relay::lost_at_end(stream));
     }
 
     pub(super) fn add_incoming_relay(&mut self, carrier: Arc<dyn Carrier>, stream: Stream) {
@@ -55,14 +55,14 @@ impl Peers {
         if let Some(former) = self.routes.incoming.insert(carrier.peer().node.clone(), link) {
             self.forget_link(former);
         }
-        self.asking.add_link(carrier.clone());
-        self.answering.add_link(carrier);
-        self.answering.insert(link, Lane::Request, relay::lost_at_end(stream));
+        self.outbound.add_link(carrier.clone());
+        self.inbound.add_link(carrier);
+        self.inbound.insert(link, Lane::Request, relay::lost_at_end(stream));
     }
 
     /// Closes the idle relayed links that a direct link has superseded, and finds the `live` peers without a route.
     pub(super) fn review_routes(&mut self, mut live: Vec<NodeId>) -> Review {
-        let idle: Vec<_> = self.routes.superseded().filter(|link| !self.asked.waits_on(*link)).collect();
+        let idle: Vec<_> = self.routes.superseded().filter(|link| !self.pending.waits_on(*link)).collect();
         for link in idle {
             self.close_link(link, "the direct link is back");
         }

@@ -10,7 +10,7 @@ use crate::carrier::{CarrierLost, FrameSink, FrameSource, Stream};
 use crate::wire::{CallId, TaskId, Verb};
 
 /// A control node that accepts all frames and never responds.
-struct Silent(Boot);
+struct Unresponsive(Boot);
 
 struct Ignored;
 
@@ -28,7 +28,7 @@ impl FrameSource for Ignored {
     }
 }
 
-impl Carrier for Silent {
+impl Carrier for Unresponsive {
     fn id(&self) -> LinkNumber {
         LinkNumber(1)
     }
@@ -51,13 +51,13 @@ impl Carrier for Silent {
 /// A call rejected by a node that no longer hosts the worker is forwarded to the next one, even if the
 /// rejection arrives after the deadline.
 #[tokio::test(start_paused = true)]
-async fn a_call_that_is_forwarded_after_its_deadline_is_not_waited_for_anew() {
+async fn forwarding_after_deadline_does_not_extend_the_wait() {
     let boot = |name| Boot { node: NodeId::new(name).unwrap(), generation: Generation::from_u64(1) };
-    let (asker, owner) = (boot("asker"), boot("owner"));
+    let (caller, owner) = (boot("asker"), boot("owner"));
     let (inputs, inbox) = mpsc::channel(8);
-    tokio::spawn(Peers::new(Local { shards: Arc::new([]) }, inbox).run());
+    tokio::spawn(Peers::new(LocalShards { shards: Arc::new([]) }, inbox).run());
     inputs
-        .send(Input::Link(Arc::new(Silent(owner.clone()))))
+        .send(Input::Link(Arc::new(Unresponsive(owner.clone()))))
         .await
         .unwrap_or_else(|_| panic!("the peer driver has stopped"));
 
@@ -65,15 +65,15 @@ async fn a_call_that_is_forwarded_after_its_deadline_is_not_waited_for_anew() {
     sleep_until((deadline + DEADLINE_GRACE / 2).into()).await;
     let forward = Forward {
         worker: NodeId::new("worker").unwrap(),
-        id: CallId { caller: asker.clone(), sequence: 2 },
+        id: CallId { caller: caller.clone(), sequence: 2 },
         generation: Generation::from_u64(1),
         remaining_ms: 0,
-        verb: Verb::Output { task: TaskId(CallId { caller: asker, sequence: 1 }) },
+        verb: Verb::Output { task: TaskId(CallId { caller, sequence: 1 }) },
     };
-    let (reply, answer) = oneshot::channel();
+    let (reply, response) = oneshot::channel();
     let input = Input::Forward { control: owner.node, forward, deadline, reply };
     inputs.send(input).await.unwrap_or_else(|_| panic!("the peer driver has stopped"));
-    assert_eq!(answer.await, Ok(Outcome::Unknown(Reason::DeadlineExceeded)));
+    assert_eq!(response.await, Ok(Outcome::Unknown(Reason::DeadlineExceeded)));
     let late = now() - deadline;
     assert!(
         late <= DEADLINE_GRACE + Duration::from_millis(5),

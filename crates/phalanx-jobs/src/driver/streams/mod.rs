@@ -23,10 +23,10 @@ const WAITING_BYTES_MAX: usize = 32 << 20;
 
 /// The maximum number of buffered frames read from one stream at a time. This many small frames fit in a few
 /// packets, and the limit bounds how long other streams wait.
-const FRAMES_TAKEN_MAX: usize = 64;
+const READ_BATCH_MAX: usize = 64;
 
 /// The largest write-queue capacity that a lane retains between writes. More is needed only after a burst.
-const ROOM_KEPT_MAX: usize = 64;
+const RETAINED_CAPACITY_MAX: usize = 64;
 
 /// An event on one of the streams.
 #[derive(Debug)]
@@ -72,7 +72,7 @@ impl LaneState {
     /// Takes back the sink after a write and reuses the frame list's allocation.
     fn handle_written(&mut self, sink: Box<dyn FrameSink>, mut written: Vec<Frame>) {
         self.sink = Some(sink);
-        if self.waiting.capacity() == 0 && written.capacity() <= ROOM_KEPT_MAX {
+        if self.waiting.capacity() == 0 && written.capacity() <= RETAINED_CAPACITY_MAX {
             written.clear();
             self.waiting = written;
         }
@@ -93,7 +93,7 @@ pub(crate) struct Streams {
     last: u64,
     work: FuturesUnordered<BoxFuture<'static, Done>>,
     /// Events that were read but not yet returned, at most those of one read.
-    taken: VecDeque<StreamEvent>,
+    buffered: VecDeque<StreamEvent>,
     /// The lanes with newly queued frames. Writing is deferred until the driver is idle, so that frames are
     /// batched.
     unwritten: Vec<(LinkNumber, Lane)>,
@@ -106,7 +106,7 @@ impl Streams {
             links: BTreeMap::new(),
             last: 0,
             work: FuturesUnordered::new(),
-            taken: VecDeque::new(),
+            buffered: VecDeque::new(),
             unwritten: Vec::new(),
         }
     }
@@ -189,7 +189,7 @@ impl Streams {
     }
 
     /// Flushes the queued frames and yields, so that woken tasks run first.
-    pub(crate) async fn give_way(&mut self) {
+    pub(crate) async fn flush_and_yield(&mut self) {
         self.flush();
         yield_now().await;
     }
@@ -220,7 +220,7 @@ impl Streams {
     }
 
     fn take(&mut self) -> Option<StreamEvent> {
-        while let Some(event) = self.taken.pop_front() {
+        while let Some(event) = self.buffered.pop_front() {
             let (StreamEvent::Frame(link, ..) | StreamEvent::Lost(link)) = &event;
             // Discard events of links that have been removed.
             if self.links.contains_key(link) {
@@ -246,7 +246,7 @@ impl Streams {
                     self.read(key, source);
                     let events =
                         frames.into_iter().map(|frame| StreamEvent::Frame(key.link, key.lane, frame));
-                    self.taken.extend(events);
+                    self.buffered.extend(events);
                 }
             }
             Done::Written(key, sink, frames, Ok(())) => {
@@ -258,7 +258,7 @@ impl Streams {
             Done::Opened(key, Err(CarrierLost))
             | Done::Read(key, _, Err(CarrierLost))
             | Done::Written(key, _, _, Err(CarrierLost)) => {
-                self.taken.push_back(StreamEvent::Lost(key.link));
+                self.buffered.push_back(StreamEvent::Lost(key.link));
             }
         }
     }
@@ -269,9 +269,9 @@ impl Streams {
                 let Some(first) = first else { return Vec::new() };
                 let Some(second) = source.ready() else { return vec![first] };
                 // If two frames are buffered, there are often many more.
-                let mut frames = Vec::with_capacity(FRAMES_TAKEN_MAX);
+                let mut frames = Vec::with_capacity(READ_BATCH_MAX);
                 frames.extend([first, second]);
-                while frames.len() < FRAMES_TAKEN_MAX {
+                while frames.len() < READ_BATCH_MAX {
                     let Some(frame) = source.ready() else { break };
                     frames.push(frame);
                 }

@@ -103,7 +103,7 @@ async fn settle(streams: &mut Streams) {
 }
 
 #[tokio::test]
-async fn a_lane_that_is_opened_again_begins_with_its_opening_on_its_own_stream() {
+async fn reopened_lane_sends_opening_on_its_new_stream() {
     let written = Written::default();
     let [first_may_write, first_ends, second_may_open] = std::array::from_fn(|_| Arc::new(Notify::new()));
     let carrier = Slow {

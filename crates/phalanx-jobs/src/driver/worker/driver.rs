@@ -11,20 +11,20 @@ use futures_util::StreamExt;
 use phalanx_base::{Boot, Spawn};
 use tokio::sync::{mpsc, watch};
 
-use super::counting::{Request, Tally};
+use super::counters::{Counters, Request};
 use super::spans::Spans;
 use super::tasks::{NewTask, RunningTasks};
 use super::{Input, WorkerSettings, WorkerTransfer, WorkerView};
 use crate::call_map::CallMap;
-use crate::context::{FromUser, RequestContext, RequestLife, ToTask};
+use crate::context::{FromUser, RequestContext, RequestShared, ToTask};
 use crate::driver::alarm::Alarm;
-use crate::driver::dial::{Search, follow};
-use crate::driver::observing::observe;
-use crate::driver::operations::{Asked, operate};
-use crate::driver::parting::Parting;
+use crate::driver::dial::{OwnerSearch, follow};
+use crate::driver::observations::observe;
+use crate::driver::operations::{OperationRequest, operate};
+use crate::driver::shutdown::ShutdownBarrier;
 use crate::driver::streams::{StreamEvent, Streams};
 use crate::driver::{BURST_MAX, INBOX_MAX, builtin_classes, now};
-use crate::observe::Observer;
+use crate::observer::Observer;
 use crate::outcome::{Cap, Outcome, Reason};
 use crate::registry::JobHandlers;
 use crate::session::LinkNumber;
@@ -46,18 +46,18 @@ pub(super) struct Driver {
     from_user: Pin<Box<Receiver<FromUser>>>,
     answers: Sender<FromUser>,
     requests: CallMap<Request>,
-    tally: Tally,
+    counters: Counters,
     /// When the latest frame or handler message arrived. Used as the clock for request durations.
     read_at: Instant,
     pub(super) tasks: RunningTasks,
-    parting: Parting,
-    search: Option<Search>,
+    end_reports: ShutdownBarrier,
+    search: Option<OwnerSearch>,
     alarm: Alarm,
     view: watch::Sender<WorkerView>,
 }
 
 /// The reason that the driver woke up.
-enum Woken {
+enum Wakeup {
     Stream(StreamEvent),
     User(FromUser),
     Input(Option<Input>),
@@ -81,7 +81,7 @@ impl Driver {
                 core.cap_class(job.name(), tasks_max);
             }
         }
-        let tally = Tally::new(&jobs, &mut core);
+        let counters = Counters::new(&jobs, &mut core);
         Self {
             tasks: RunningTasks::new(Spans::new(&boot, tracer), answers.clone(), spawn.clone(), &jobs),
             boot,
@@ -94,21 +94,21 @@ impl Driver {
             from_user: Box::pin(from_user),
             answers,
             requests: CallMap::default(),
-            tally,
+            counters,
             read_at: now(),
-            parting: Parting::default(),
-            search: finder.map(|(config, seed, dial)| Search::new(config, seed, dial)),
+            end_reports: ShutdownBarrier::default(),
+            search: finder.map(|(config, seed, dial)| OwnerSearch::new(config, seed, dial)),
             alarm: Alarm::default(),
             view,
         }
     }
 
     pub(super) async fn run(mut self) {
-        self.take_kept().await;
+        self.resume_kept_tasks().await;
         // Publish the initial status and any output that startup produced.
         self.drain();
-        while self.turn().await {}
-        self.tasks.leave_all();
+        while self.run_once().await {}
+        self.tasks.detach_all();
         for (_, request) in self.requests.take() {
             request.life.cancel();
         }
@@ -116,24 +116,24 @@ impl Driver {
 
     /// Waits for a wakeup, then handles a bounded burst from each source so that none starves another.
     /// Returns `false` when the driver should stop.
-    async fn turn(&mut self) -> bool {
+    async fn run_once(&mut self) -> bool {
         let finder_timeout = self.search.as_ref().and_then(|search| search.finder.poll_timeout());
         self.alarm.set(self.core.poll_timeout());
         self.alarm.set(finder_timeout);
         let woken = tokio::select! {
             biased;
-            event = self.streams.next() => Woken::Stream(event),
+            event = self.streams.next() => Wakeup::Stream(event),
             message = self.from_user.next() => match message {
-                Some(message) => Woken::User(message),
-                None => Woken::Input(None),
+                Some(message) => Wakeup::User(message),
+                None => Wakeup::Input(None),
             },
-            input = self.inbox.recv() => Woken::Input(input),
-            () = follow(&mut self.search) => Woken::Time,
-            () = self.alarm.wait() => Woken::Time,
+            input = self.inbox.recv() => Wakeup::Input(input),
+            () = follow(&mut self.search) => Wakeup::Time,
+            () = self.alarm.wait() => Wakeup::Time,
         };
         let mut handled = 0;
         match woken {
-            Woken::Stream(event) => {
+            Wakeup::Stream(event) => {
                 let mut next = Some(event);
                 while let Some(event) = next.take() {
                     self.handle_stream(event);
@@ -141,13 +141,13 @@ impl Driver {
                     next = if handled < BURST_MAX { self.streams.ready() } else { None };
                 }
             }
-            Woken::User(message) => {
+            Wakeup::User(message) => {
                 self.read_at = now();
                 self.handle_user(message);
             }
-            Woken::Input(Some(input)) => self.handle_input(input),
-            Woken::Input(None) => return false,
-            Woken::Time => {}
+            Wakeup::Input(Some(input)) => self.handle_input(input),
+            Wakeup::Input(None) => return false,
+            Wakeup::Time => {}
         }
         for _ in 0..BURST_MAX {
             let Ok(message) = self.from_user.try_recv() else { break };
@@ -160,7 +160,7 @@ impl Driver {
         self.handle_time();
         self.drain();
         if handled >= BURST_MAX {
-            self.streams.give_way().await;
+            self.streams.flush_and_yield().await;
         }
         true
     }
@@ -170,7 +170,7 @@ impl Driver {
         if self.core.poll_timeout().is_some_and(|at| at <= now) {
             self.core.handle_timeout(now);
         }
-        if let Some(Search { finder, .. }) = &mut self.search {
+        if let Some(OwnerSearch { finder, .. }) = &mut self.search {
             finder.handle_timeout(now);
         }
     }
@@ -197,21 +197,21 @@ impl Driver {
             }
             FromUser::Answer(call, outcome) => {
                 if let Some(request) = self.requests.remove(&call) {
-                    self.tally.note_answer(self.read_at, &request);
+                    self.counters.record_request(self.read_at, &request);
                 }
                 self.core.handle_answer(&call, outcome);
-                if let Some(task) = self.parting.handle_end(&call) {
+                if let Some(task) = self.end_reports.handle_end(&call) {
                     self.core.handle_heard(&task);
                 }
             }
             FromUser::Outlives(task, outlives) => self.core.handle_outlives(&task, outlives),
             FromUser::Exit(task, exit) => self.core.handle_program_end(&task, exit),
             FromUser::Program(task, program) => self.core.handle_program(&task, program),
-            FromUser::Why(task, why) => self.core.handle_why(&task, why),
+            FromUser::ExitReason(task, why) => self.core.handle_why(&task, why),
             FromUser::Health(task, is_healthy) => self.core.handle_health(&task, is_healthy),
             FromUser::Stopping(task) => self.core.handle_stopping(&task),
             FromUser::TransferEnd { link, is_incoming, bytes } => {
-                self.tally.note_transfer(is_incoming, bytes);
+                self.counters.record_transfer(is_incoming, bytes);
                 self.core.handle_transfer_ended(link);
             }
             FromUser::TaskEnd(task, end) => {
@@ -224,7 +224,7 @@ impl Driver {
     fn handle_input(&mut self, input: Input) {
         match input {
             Input::Link(carrier) => {
-                if let Some(Search { finder, .. }) = &mut self.search {
+                if let Some(OwnerSearch { finder, .. }) = &mut self.search {
                     finder.handle_linked(now(), carrier.peer().node.clone());
                 }
                 self.streams.add_link(carrier);
@@ -241,40 +241,41 @@ impl Driver {
                 }
             }
             Input::Transfer(transfer) => self.handle_transfer(transfer),
-            Input::Operation(Asked { operation, call, reply }) => {
+            Input::Operation(OperationRequest { operation, call, reply }) => {
                 let answer = operate(&mut self.core, operation);
-                self.parting.handle_reply(call, &answer);
+                self.end_reports.handle_reply(call, &answer);
                 // Publish before replying, so that the caller sees the operation's effect in the view.
-                self.show();
+                self.publish_view();
                 // The operation takes effect even if the caller has gone away.
                 let _ = reply.send(answer);
             }
-            Input::TaskQuestion(asked) => self.answer_question(asked),
+            Input::TaskQuery(query) => self.answer_query(query),
             Input::Usage(usage) => self.core.handle_usage(usage),
             // The caller may have stopped waiting for the reply.
             Input::Counts(reply) => {
-                let mut counts = self.tally.tell(&self.core);
-                self.tasks.shelving.iter().for_each(|shelving| shelving.report(&mut counts));
+                let mut counts = self.counters.snapshot(&self.core);
+                self.tasks.pinned_inputs.iter().for_each(|shelving| shelving.report(&mut counts));
                 drop(reply.send(counts));
             }
-            Input::Parting(heard) => self.parting.wait(heard),
+            Input::AwaitEndsReported(waiter) => self.end_reports.wait(waiter),
             Input::Discovered(addresses) => {
-                if let Some(Search { finder, .. }) = &mut self.search {
+                if let Some(OwnerSearch { finder, .. }) = &mut self.search {
                     finder.handle_discovered(now(), addresses);
                 }
             }
         }
     }
 
-    fn handle_transfer(&mut self, begun: WorkerTransfer) {
-        let checked = self.core.check_transfer(begun.link, begun.fence, begun.generation, &begun.task);
-        self.core.handle_transfer_begun(begun.link);
-        self.tasks.begin_transfer(checked, begun);
+    fn handle_transfer(&mut self, transfer: WorkerTransfer) {
+        let checked =
+            self.core.check_transfer(transfer.link, transfer.fence, transfer.generation, &transfer.task);
+        self.core.handle_transfer_begun(transfer.link);
+        self.tasks.begin_transfer(checked, transfer);
     }
 
-    fn close_link(&mut self, link: LinkNumber, why: &str) {
+    fn close_link(&mut self, link: LinkNumber, reason: &str) {
         if let Some(carrier) = self.streams.carrier(link) {
-            carrier.close(why);
+            carrier.close(reason);
         }
         self.forget_link(link);
     }
@@ -282,7 +283,7 @@ impl Driver {
     fn forget_link(&mut self, link: LinkNumber) {
         if let Some(carrier) = self.streams.remove_link(link) {
             self.core.handle_link_lost(now(), link);
-            if let Some(Search { finder, .. }) = &mut self.search {
+            if let Some(OwnerSearch { finder, .. }) = &mut self.search {
                 finder.handle_unlinked(&carrier.peer().node);
             }
         }
@@ -304,16 +305,16 @@ impl Driver {
                 && let Some(owner) = search.finder.poll_out_of_reach()
             {
                 self.core.handle_out_of_reach(&owner);
-            } else if !self.search.as_mut().is_some_and(Search::begin) {
+            } else if !self.search.as_mut().is_some_and(OwnerSearch::begin) {
                 break;
             }
         }
-        self.parting.tell(&self.core, &mut self.streams);
-        self.show();
+        self.end_reports.notify_if_done(&self.core, &mut self.streams);
+        self.publish_view();
     }
 
-    fn show(&self) {
-        let view = WorkerView::of(&self.core);
+    fn publish_view(&self) {
+        let view = WorkerView::from_core(&self.core);
         self.view.send_if_modified(|seen| {
             let changed = *seen != view;
             *seen = view;
@@ -338,15 +339,15 @@ impl Driver {
                 }
             }
             WorkerEvent::CancelRequest(call) => {
-                self.parting.handle_end(&call);
+                self.end_reports.handle_end(&call);
                 if let Some(request) = self.requests.remove(&call) {
-                    self.tally.note_answer(self.read_at, &request);
+                    self.counters.record_request(self.read_at, &request);
                     request.life.cancel();
                 }
             }
             WorkerEvent::StopTask(task, at) => self.tasks.stop(&task, at),
             WorkerEvent::AbortTask(task) => self.tasks.abort(&task),
-            WorkerEvent::Status(status) => self.tasks.tell_status(status),
+            WorkerEvent::Status(status) => self.tasks.broadcast_status(status),
             WorkerEvent::Acknowledged(..) | WorkerEvent::TaskAccepted { .. } => {}
             WorkerEvent::CloseLink(link, why) => self.close_link(link, why),
             WorkerEvent::Owned { .. }
@@ -363,18 +364,18 @@ impl Driver {
     fn run_request(&mut self, call: CallId, deadline: Instant, class: &str, body: Bytes) {
         let Some((class, job)) = self.jobs.class(class) else { return };
         let scope = self.tasks.spans.begin(&mut self.core, &call, "request", Some(class));
-        let life = Arc::new(RequestLife::within(scope));
+        let life = Arc::new(RequestShared::within(scope));
         let cx = RequestContext {
             call: call.clone(),
             worker: self.boot.node.clone(),
             deadline,
-            life: life.clone(),
+            shared: life.clone(),
             spawn: self.spawn.clone(),
         };
         let work = job.request(cx, body, self.answers.clone());
         let is_builtin = builtin_classes::is_builtin(class);
-        let place = (!is_builtin).then(|| self.tally.place(class));
-        self.requests.insert(call, Request { life, place, since: self.read_at });
+        let class_index = (!is_builtin).then(|| self.counters.class_index(class));
+        self.requests.insert(call, Request { life, class_index, since: self.read_at });
         if is_builtin { self.spawn.spawn(work) } else { self.spawn.spawn_user(work) }
     }
 }

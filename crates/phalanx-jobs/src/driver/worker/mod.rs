@@ -1,9 +1,9 @@
 //! The public interface of this node's worker: its settings, its handle and a view of its state. The driver
 //! does the work.
 
-mod counting;
+mod counters;
 mod driver;
-mod shelving;
+mod pinned_inputs;
 mod spans;
 mod task_starts;
 mod tasks;
@@ -16,12 +16,12 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use self::driver::Driver;
 use super::dial::Dial;
-use super::operations::Asked;
-use super::{INBOX_MAX, builtin_classes, task_questions};
+use super::operations::OperationRequest;
+use super::{INBOX_MAX, builtin_classes, task_queries};
 use crate::carrier::{Carrier, Stream};
 use crate::config::Config;
 use crate::counts::WorkerCounts;
-use crate::observe::Observer;
+use crate::observer::Observer;
 use crate::operations::{Operation, OperationReply};
 use crate::ownership::FinderConfig;
 use crate::registry::JobHandlers;
@@ -62,7 +62,7 @@ pub struct WorkerView {
 }
 
 impl WorkerView {
-    fn of(core: &WorkerCore) -> Self {
+    fn from_core(core: &WorkerCore) -> Self {
         Self {
             status: core.status(),
             owner: core.owner().cloned(),
@@ -79,12 +79,12 @@ pub(super) enum Input {
     Session(LinkNumber, Lane, Stream),
     Transfer(WorkerTransfer),
     Discovered(Vec<Address>),
-    Operation(Asked),
-    TaskQuestion(task_questions::Asked),
+    Operation(OperationRequest),
+    TaskQuery(task_queries::PendingQuery),
     Usage(Usage),
     Counts(oneshot::Sender<WorkerCounts>),
     /// Requests a notification once job supervisors have learned how the worker's tasks ended.
-    Parting(oneshot::Sender<()>),
+    AwaitEndsReported(oneshot::Sender<()>),
 }
 
 /// A transfer that a control node has opened to or from a task.
@@ -96,7 +96,7 @@ pub(super) struct WorkerTransfer {
     pub(super) transfer: TransferId,
     /// The note of a fetch, which describes the data requested from the task. `None` for a transfer into the
     /// task.
-    pub(super) wanted: Option<Bytes>,
+    pub(super) fetch_note: Option<Bytes>,
     pub(super) stream: Stream,
 }
 
@@ -140,7 +140,7 @@ impl WorkerService {
     /// if the worker has stopped. If the future is dropped, the operation may or may not take effect.
     pub async fn operate(&self, operation: Operation) -> Option<OperationReply> {
         let (reply, answer) = oneshot::channel();
-        self.tell(Input::Operation(Asked { operation, call: None, reply })).await;
+        self.send_input(Input::Operation(OperationRequest { operation, call: None, reply })).await;
         answer.await.ok()
     }
 
@@ -148,7 +148,7 @@ impl WorkerService {
     /// worker has stopped. Cancellation safe.
     pub async fn counts(&self) -> WorkerCounts {
         let (reply, answer) = oneshot::channel();
-        self.tell(Input::Counts(reply)).await;
+        self.send_input(Input::Counts(reply)).await;
         answer.await.unwrap_or_default()
     }
 
@@ -160,33 +160,33 @@ impl WorkerService {
 
     /// Notifies the worker of a new link to a control node.
     pub async fn link_up(&self, carrier: Arc<dyn Carrier>) {
-        self.tell(Input::Link(carrier)).await;
+        self.send_input(Input::Link(carrier)).await;
     }
 
     /// Notifies the worker that a link was lost.
     pub async fn link_lost(&self, link: LinkNumber) {
-        self.tell(Input::LinkLost(link)).await;
+        self.send_input(Input::LinkLost(link)).await;
     }
 
     /// Passes the control node addresses that discovery found to the worker.
     pub async fn discovered(&self, addresses: Vec<Address>) {
-        self.tell(Input::Discovered(addresses)).await;
+        self.send_input(Input::Discovered(addresses)).await;
     }
 
     /// Sets the worker's resource usage, which it reports to its owner.
     pub async fn set_usage(&self, usage: Usage) {
-        self.tell(Input::Usage(usage)).await;
+        self.send_input(Input::Usage(usage)).await;
     }
 
     pub(super) async fn session(&self, link: LinkNumber, lane: Lane, stream: Stream) {
-        self.tell(Input::Session(link, lane, stream)).await;
+        self.send_input(Input::Session(link, lane, stream)).await;
     }
 
     pub(super) async fn transfer(&self, transfer: WorkerTransfer) {
-        self.tell(Input::Transfer(transfer)).await;
+        self.send_input(Input::Transfer(transfer)).await;
     }
 
-    pub(super) async fn tell(&self, input: Input) {
+    pub(super) async fn send_input(&self, input: Input) {
         // A send error means that the worker has stopped and no longer needs input.
         let _ = self.inbox.send(input).await;
     }

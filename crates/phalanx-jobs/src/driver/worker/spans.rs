@@ -40,23 +40,23 @@ impl Spans {
     }
 
     /// Starts tracking a new task so that its end can be recorded in `trace`.
-    pub(super) fn follow(&self, trace: TraceParent, class: String) -> FollowedTask {
-        FollowedTask { spans: self.clone(), trace, class, since: now() }
+    pub(super) fn track_task(&self, trace: TraceParent, class: String) -> TracedTask {
+        TracedTask { spans: self.clone(), trace, class, since: now() }
     }
 }
 
 /// A task that was started within a trace. No span covers the task's whole lifetime. Instead, its end gets a
 /// separate span that records the duration.
-pub(super) struct FollowedTask {
+pub(super) struct TracedTask {
     spans: Spans,
     trace: TraceParent,
     class: String,
     since: Instant,
 }
 
-impl FollowedTask {
+impl TracedTask {
     /// Records the span for the task's end.
-    pub(super) fn tell(self, task: &TaskId, end: &TaskEnd) {
+    pub(super) fn record_end(self, task: &TaskId, end: &TaskEnd) {
         let info = SpanInfo {
             parent: Some(self.trace),
             class: Some(&self.class),

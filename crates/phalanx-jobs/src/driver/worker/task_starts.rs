@@ -3,17 +3,17 @@
 
 use super::driver::Driver;
 use super::tasks::NewTask;
-use crate::driver::kept_tasks::kept;
+use crate::driver::kept_tasks::collect_kept_tasks;
 use crate::driver::now;
-use crate::driver::task_questions::{Asked, answer};
-use crate::task_questions::TaskQuestion;
+use crate::driver::task_queries::{PendingQuery, answer};
+use crate::task_queries::TaskQuestion;
 use crate::tasks::TaskStart;
 
 impl Driver {
     /// Resumes the tasks that survived earlier boots. Runs before any call is served, so callers always find
     /// them.
-    pub(super) async fn take_kept(&mut self) {
-        let kept = kept(&self.jobs, self.spawn.as_ref()).await;
+    pub(super) async fn resume_kept_tasks(&mut self) {
+        let kept = collect_kept_tasks(&self.jobs, self.spawn.as_ref()).await;
         self.tasks.keep_only(kept.iter().map(|kept| kept.id.clone()).collect()).await;
         for kept in kept {
             let (task, class) = (kept.id, kept.class.name.clone());
@@ -43,12 +43,12 @@ impl Driver {
     }
 
     /// Answers a query about tasks, and passes a new stop grace on to the task's handler.
-    pub(super) fn answer_question(&mut self, asked: Asked) {
-        let changed = match &asked {
-            Asked::About(TaskQuestion::SetStopGrace { task, .. }, _) => Some(task.clone()),
+    pub(super) fn answer_query(&mut self, query: PendingQuery) {
+        let changed = match &query {
+            PendingQuery::Task(TaskQuestion::SetStopGrace { task, .. }, _) => Some(task.clone()),
             _ => None,
         };
-        answer(&mut self.core, asked);
+        answer(&mut self.core, query);
         if let Some(task) = changed {
             self.tasks.set_stop_grace(&task, self.core.stop_grace(&task));
         }

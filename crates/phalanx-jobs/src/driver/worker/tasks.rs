@@ -11,9 +11,9 @@ use futures_util::future::{AbortHandle, BoxFuture, abortable};
 use phalanx_base::{NodeStatus, Spawn};
 
 use super::WorkerTransfer;
-use super::shelving::{Held, Shelving};
+use super::pinned_inputs::{PinnedInput, PinnedInputs};
 use super::spans::Spans;
-use crate::context::{Deadlines, FromUser, TaskLife, ToTask};
+use crate::context::{Deadlines, FromUser, TaskShared, ToTask};
 use crate::driver::outflow::serve;
 use crate::driver::signals::Signals;
 use crate::driver::transfers::receive;
@@ -37,7 +37,7 @@ struct TaskSlot {
     signals: Signals,
     transfers: Sender<Transfer>,
     outgoing: Sender<OutgoingTransfer>,
-    told_to_stop: Arc<AtomicBool>,
+    stop_requested: Arc<AtomicBool>,
     deadlines: Arc<Deadlines>,
     abort: AbortHandle,
 }
@@ -48,7 +48,7 @@ pub(super) struct RunningTasks {
     pub(super) spans: Spans,
     answers: Sender<FromUser>,
     spawn: Arc<dyn Spawn>,
-    pub(super) shelving: Option<Shelving>,
+    pub(super) pinned_inputs: Option<PinnedInputs>,
     /// When the worker's lease expires; `None` until it has had an owner.
     lease: Option<Instant>,
 }
@@ -60,14 +60,14 @@ impl RunningTasks {
         spawn: Arc<dyn Spawn>,
         jobs: &JobHandlers,
     ) -> Self {
-        let shelving = Shelving::new(jobs, &spawn, &answers);
-        Self { slots: BTreeMap::new(), spans, answers, spawn, shelving, lease: None }
+        let pinned_inputs = PinnedInputs::new(jobs, &spawn, &answers);
+        Self { slots: BTreeMap::new(), spans, answers, spawn, pinned_inputs, lease: None }
     }
 
     /// Releases the pinned inputs of all tasks except `tasks`. Called at startup with the kept tasks.
     pub(super) async fn keep_only(&self, tasks: BTreeSet<TaskId>) {
-        if let Some(shelving) = &self.shelving {
-            shelving.keep_only(tasks).await;
+        if let Some(pinned_inputs) = &self.pinned_inputs {
+            pinned_inputs.keep_only(tasks).await;
         }
     }
 
@@ -80,20 +80,21 @@ impl RunningTasks {
         new: NewTask,
     ) {
         let NewTask { task, instance, mut body, kept } = new;
-        let held = self.shelving.as_ref().and_then(|shelving| shelving.find(&task, kept, &mut body));
-        let held = held.map(Arc::new);
-        let told_to_stop = Arc::new(AtomicBool::new(false));
+        let input =
+            self.pinned_inputs.as_ref().and_then(|pinned_inputs| pinned_inputs.find(&task, kept, &mut body));
+        let input = input.map(Arc::new);
+        let stop_requested = Arc::new(AtomicBool::new(false));
         let deadlines = Arc::new(Deadlines::new(on_disconnect, self.lease));
         let scope = scope.map(Arc::new);
-        let follow = |scope: &Arc<Scope>| self.spans.follow(scope.trace(), job.name().name.into_owned());
-        let followed = scope.as_ref().map(follow);
+        let track = |scope: &Arc<Scope>| self.spans.track_task(scope.trace(), job.name().name.into_owned());
+        let traced = scope.as_ref().map(track);
         let (signals, signals_receiver) = Signals::new();
         let (transfers, transfers_receiver) = async_channel::bounded(TRANSFERS_WAITING_MAX);
         let (outgoing, outgoing_receiver) = async_channel::bounded(TRANSFERS_WAITING_MAX);
-        let life = TaskLife {
+        let life = TaskShared {
             kept,
             on_disconnect,
-            told_to_stop: told_to_stop.clone(),
+            stop_requested: stop_requested.clone(),
             deadlines: deadlines.clone(),
             scope,
         };
@@ -109,19 +110,22 @@ impl RunningTasks {
             life,
             data: None,
         };
-        let (handler, abort) = abortable(run(job, parts, body, held.clone()));
-        let (answers, ended, is_told) = (self.answers.clone(), abort.clone(), told_to_stop.clone());
-        self.slots
-            .insert(task.clone(), TaskSlot { signals, transfers, outgoing, told_to_stop, deadlines, abort });
+        let (handler, abort) = abortable(run(job, parts, body, input.clone()));
+        let (answers, ended, was_stop_requested) =
+            (self.answers.clone(), abort.clone(), stop_requested.clone());
+        self.slots.insert(
+            task.clone(),
+            TaskSlot { signals, transfers, outgoing, stop_requested, deadlines, abort },
+        );
         self.spawn.spawn_user(Box::pin(async move {
             let end = handler.await.unwrap_or(TaskEnd::Stopped);
             // If the worker is shutting down, the task's program may keep running and still need its input.
-            let is_over = !ended.is_aborted() || is_told.load(Ordering::Relaxed);
-            if let Some(held) = held.filter(|_| is_over) {
-                held.let_go();
+            let is_over = !ended.is_aborted() || was_stop_requested.load(Ordering::Relaxed);
+            if let Some(input) = input.filter(|_| is_over) {
+                input.release();
             }
-            if let Some(followed) = followed.filter(|_| is_over) {
-                followed.tell(&task, &end);
+            if let Some(traced) = traced.filter(|_| is_over) {
+                traced.record_end(&task, &end);
             }
             let _ = answers.send(FromUser::TaskEnd(task, end)).await;
         }));
@@ -135,7 +139,7 @@ impl RunningTasks {
     /// Asks a task to stop by the deadline `at`.
     pub(super) fn stop(&self, task: &TaskId, at: Instant) {
         if let Some(slot) = self.slots.get(task) {
-            slot.told_to_stop.store(true, Ordering::Relaxed);
+            slot.stop_requested.store(true, Ordering::Relaxed);
             // This cannot fail: the queue has a reserved slot for the stop signal.
             let _ = slot.signals.push(ToTask::Stop(at));
         }
@@ -158,7 +162,7 @@ impl RunningTasks {
         if let Some(slot) = self.slots.remove(task) {
             // Mark the task as stopped so that its program ends too. Only worker shutdown leaves such
             // programs running.
-            slot.told_to_stop.store(true, Ordering::Relaxed);
+            slot.stop_requested.store(true, Ordering::Relaxed);
             slot.abort.abort();
         }
     }
@@ -170,7 +174,7 @@ impl RunningTasks {
 
     /// Drops the futures of all tasks at worker shutdown. Programs that were declared to outlive the worker
     /// keep running.
-    pub(super) fn leave_all(&mut self) {
+    pub(super) fn detach_all(&mut self) {
         for (_, slot) in std::mem::take(&mut self.slots) {
             slot.abort.abort();
         }
@@ -178,7 +182,7 @@ impl RunningTasks {
 
     /// Sends the worker's new status to all tasks. A task whose queue is full misses this change but sees the
     /// next one.
-    pub(super) fn tell_status(&self, status: NodeStatus) {
+    pub(super) fn broadcast_status(&self, status: NodeStatus) {
         for slot in self.slots.values() {
             let _ = slot.signals.push(ToTask::Status(status));
         }
@@ -186,30 +190,30 @@ impl RunningTasks {
 
     /// Starts a transfer to or from a task. If `checked` is an error or the task's transfer queue is full,
     /// sends the reason for the refusal to the peer instead.
-    pub(super) fn begin_transfer(&self, checked: Result<(), Reason>, begun: WorkerTransfer) {
-        let WorkerTransfer { link, task, transfer, wanted, stream, .. } = begun;
+    pub(super) fn begin_transfer(&self, checked: Result<(), Reason>, request: WorkerTransfer) {
+        let WorkerTransfer { link, task, transfer, fetch_note, stream, .. } = request;
         let slot = checked.and_then(|()| self.slots.get(&task).ok_or(Reason::NoSuchTask));
         let full = Reason::Busy(Cap::Inbox);
-        let is_incoming = wanted.is_none();
-        let carrying: BoxFuture<'static, Option<u64>> = match wanted {
+        let is_incoming = fetch_note.is_none();
+        let transferring: BoxFuture<'static, Option<u64>> = match fetch_note {
             None => {
-                let taken = slot.and_then(|slot| {
+                let accepted = slot.and_then(|slot| {
                     let (pieces, transfer) = Transfer::new(transfer);
                     slot.transfers.try_send(transfer).map(|()| pieces).map_err(|_| full)
                 });
-                Box::pin(receive(stream, taken))
+                Box::pin(receive(stream, accepted))
             }
             Some(note) => {
-                let taken = slot.and_then(|slot| {
+                let accepted = slot.and_then(|slot| {
                     let (outflow, transfer) = OutgoingTransfer::new(transfer, note);
                     slot.outgoing.try_send(transfer).map(|()| outflow).map_err(|_| full)
                 });
-                Box::pin(serve(stream, taken))
+                Box::pin(serve(stream, accepted))
             }
         };
         let answers = self.answers.clone();
         self.spawn.spawn_bulk(Box::pin(async move {
-            let bytes = carrying.await;
+            let bytes = transferring.await;
             // If the driver has stopped, it no longer needs to keep the link open for this transfer.
             let _ = answers.send(FromUser::TransferEnd { link, is_incoming, bytes }).await;
         }));
@@ -217,9 +221,14 @@ impl RunningTasks {
 }
 
 /// Waits for the task's pinned input, if it has one, and runs its handler.
-async fn run(job: Arc<dyn AnyJob>, parts: TaskParts, body: Bytes, input: Option<Arc<Held>>) -> TaskEnd {
+async fn run(
+    job: Arc<dyn AnyJob>,
+    parts: TaskParts,
+    body: Bytes,
+    input: Option<Arc<PinnedInput>>,
+) -> TaskEnd {
     let data = match input {
-        Some(input) => input.take().await,
+        Some(input) => input.claim().await,
         None => Ok(None),
     };
     // End the start span now: it covers only the start call, not the task's lifetime.

@@ -9,7 +9,7 @@
 //! worker waits for it and dials no other. A worker that is turned away retries after a backoff that grows in
 //! the same way.
 
-mod reach;
+mod reachability;
 mod target;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -17,8 +17,8 @@ use std::time::{Duration, Instant};
 
 use phalanx_base::{Address, NodeId, planted};
 
-use self::reach::Reach;
-use self::target::Dialling;
+use self::reachability::Reachability;
+use self::target::PendingDial;
 pub use self::target::{Dialled, Target};
 use crate::wire::Standby;
 
@@ -64,7 +64,7 @@ const DISCOVERED_MAX: usize = 64;
 const FAILED_MAX: usize = DISCOVERED_MAX + 3;
 
 /// How long a search uses `backoff_max` before it switches to `backoff_max_later`.
-const YOUNG: Duration = Duration::from_secs(60);
+const INITIAL_PHASE: Duration = Duration::from_secs(60);
 
 /// The state machine of a worker's search for its owner. Call [`Finder::poll_dial`] after each input, and
 /// [`Finder::handle_timeout`] once the time from [`Finder::poll_timeout`] has passed.
@@ -79,8 +79,8 @@ pub struct Finder {
     /// The control node to dial first, even while the worker has an owner: the target of a redirect or
     /// handover. Initially the last known owner.
     next_owner: Option<Target>,
-    reach: Reach,
-    dialling: Vec<Dialling>,
+    reach: Reachability,
+    dialling: Vec<PendingDial>,
     /// The addresses at which dials have failed since the worker last had an owner, oldest first. They are
     /// dialled after all others.
     failed: VecDeque<Address>,
@@ -88,9 +88,9 @@ pub struct Finder {
     staggered_until: Option<Instant>,
     /// Whether a control node was reached in this round and is being given time to claim or redirect the
     /// worker.
-    is_heard: bool,
+    is_reached: bool,
     /// When the worker lost its owner or started without one. `None` while it has an owner.
-    orphan_since: Option<Instant>,
+    unowned_since: Option<Instant>,
     rounds: u32,
     next_round_at: Option<Instant>,
     /// Whether the last round had no control node to dial.
@@ -112,12 +112,12 @@ impl Finder {
             linked: BTreeSet::new(),
             queue: VecDeque::new(),
             next_owner: last_owner.map(Target::from),
-            reach: Reach::default(),
+            reach: Reachability::default(),
             dialling: Vec::new(),
             failed: VecDeque::new(),
             staggered_until,
-            is_heard: false,
-            orphan_since: Some(now),
+            is_reached: false,
+            unowned_since: Some(now),
             rounds: 0,
             next_round_at: Some(now),
             was_empty: false,
@@ -128,12 +128,12 @@ impl Finder {
     /// preference.
     pub fn handle_owned(&mut self, known: Vec<Standby>) {
         self.known = known;
-        self.orphan_since = None;
+        self.unowned_since = None;
         self.next_round_at = None;
         self.rounds = 0;
         self.queue.clear();
         self.failed.clear();
-        self.reach = Reach::default();
+        self.reach = Reachability::default();
     }
 
     /// Updates the control nodes to dial if the owner is lost.
@@ -143,8 +143,8 @@ impl Finder {
 
     /// Starts the search immediately because the worker has lost its owner.
     pub fn handle_orphaned(&mut self, now: Instant) {
-        if self.orphan_since.is_none() {
-            self.orphan_since = Some(now);
+        if self.unowned_since.is_none() {
+            self.unowned_since = Some(now);
             self.next_round_at = Some(now);
         }
     }
@@ -155,10 +155,10 @@ impl Finder {
         self.known.retain(|known| known.node != owner.node);
         self.known.insert(0, owner.clone());
         if !self.linked.contains(&owner.node) {
-            self.reach.handle_named(&owner.node);
+            self.reach.handle_redirect(&owner.node);
             self.next_owner = Some(owner.into());
         }
-        if self.orphan_since.is_some() {
+        if self.unowned_since.is_some() {
             self.next_round_at = Some(now + self.config.attach_timeout);
         }
     }
@@ -168,10 +168,10 @@ impl Finder {
     /// nothing to dial, the next round starts immediately.
     pub fn handle_discovered(&mut self, now: Instant, addresses: impl IntoIterator<Item = Address>) {
         let before = std::mem::take(&mut self.discovered);
-        let mut is_news = false;
+        let mut has_new_address = false;
         for address in addresses {
             if self.discovered.len() < DISCOVERED_MAX && !self.discovered.contains(&address) {
-                is_news |= !before.contains(&address);
+                has_new_address |= !before.contains(&address);
                 self.discovered.push(address);
             }
         }
@@ -182,7 +182,7 @@ impl Finder {
         }
         let idle = self.queue.is_empty() && self.linked.is_empty();
         let idle = idle && (self.dialling.is_empty() || self.was_empty);
-        if self.orphan_since.is_some() && idle && is_news {
+        if self.unowned_since.is_some() && idle && has_new_address {
             self.next_round_at = Some(now);
         }
     }
@@ -191,8 +191,8 @@ impl Finder {
     pub fn handle_linked(&mut self, now: Instant, node: NodeId) {
         self.reach.handle_linked(&node);
         self.linked.insert(node);
-        self.is_heard = true;
-        if self.orphan_since.is_some() {
+        self.is_reached = true;
+        if self.unowned_since.is_some() {
             self.next_round_at = Some(now + self.config.attach_timeout);
         }
     }
@@ -220,19 +220,19 @@ impl Finder {
         self.staggered_until = None;
         if outcome != Dialled::Failed {
             // This round is over. The link itself may be reported after the dial's outcome.
-            self.is_heard = true;
-            let pause = if outcome == Dialled::Busy { self.pause(now) } else { self.config.attach_timeout };
-            self.next_round_at = self.orphan_since.map(|_| now + pause);
+            self.is_reached = true;
+            let delay = if outcome == Dialled::Busy { self.backoff(now) } else { self.config.attach_timeout };
+            self.next_round_at = self.unowned_since.map(|_| now + delay);
         }
         if outcome != Dialled::Reached {
-            self.note_failed(target);
+            self.record_failed(target);
         }
         if outcome == Dialled::Failed {
-            self.reach.handle_unreached(target.node.as_ref());
+            self.reach.handle_dial_failed(target.node.as_ref());
         }
     }
 
-    fn note_failed(&mut self, target: &Target) {
+    fn record_failed(&mut self, target: &Target) {
         self.failed.retain(|address| !target.addresses.contains(address));
         self.failed.extend(target.addresses.iter().cloned());
         let surplus = self.failed.len().saturating_sub(FAILED_MAX);
@@ -243,12 +243,12 @@ impl Finder {
     /// node can be informed. The owner is returned again after each further redirect to it and each further
     /// failed dial.
     pub fn poll_out_of_reach(&mut self) -> Option<NodeId> {
-        self.reach.poll_out_of_reach().filter(|_| self.orphan_since.is_some())
+        self.reach.poll_unreachable().filter(|_| self.unowned_since.is_some())
     }
 
     /// Starts the next round of dials if it is due.
     pub fn handle_timeout(&mut self, now: Instant) {
-        if self.orphan_since.is_none() {
+        if self.unowned_since.is_none() {
             return;
         }
         self.staggered_until.take_if(|until| *until <= now);
@@ -259,18 +259,19 @@ impl Finder {
             return;
         }
         // Add the attach timeout to the backoff, so that slow dials finish first and rounds do not pile up.
-        self.next_round_at = Some(now + self.pause(now) + self.config.attach_timeout);
+        self.next_round_at = Some(now + self.backoff(now) + self.config.attach_timeout);
         self.rounds += 1;
-        self.is_heard = false;
+        self.is_reached = false;
         self.fill_queue();
         self.was_empty = self.queue.is_empty();
     }
 
     /// Returns a random fraction of the backoff window for the current round.
-    fn pause(&mut self, now: Instant) -> Duration {
-        let age = self.orphan_since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since));
-        let most = if age < YOUNG { self.config.backoff_max } else { self.config.backoff_max_later };
-        let window = self.config.backoff_min.saturating_mul(1 << self.rounds.min(16)).min(most);
+    fn backoff(&mut self, now: Instant) -> Duration {
+        let age = self.unowned_since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since));
+        let window_max =
+            if age < INITIAL_PHASE { self.config.backoff_max } else { self.config.backoff_max_later };
+        let window = self.config.backoff_min.saturating_mul(1 << self.rounds.min(16)).min(window_max);
         window.mul_f64(self.fraction())
     }
 
@@ -281,18 +282,18 @@ impl Finder {
         }
         // Avoid opening two links to the same node.
         let next_owner = self.next_owner.take().filter(|owner| !self.is_dialling(owner));
-        let target = next_owner.or_else(|| self.next_of_queue(now))?;
-        self.dialling.push(Dialling { target: target.clone(), is_answered: false });
+        let target = next_owner.or_else(|| self.next_from_queue(now))?;
+        self.dialling.push(PendingDial { target: target.clone(), is_answered: false });
         Some(target)
     }
 
     fn is_dialling(&self, target: &Target) -> bool {
-        self.dialling.iter().any(|dialling| dialling.target.meets(target))
+        self.dialling.iter().any(|dialling| dialling.target.is_same_node(target))
     }
 
-    fn next_of_queue(&mut self, now: Instant) -> Option<Target> {
-        self.orphan_since?;
-        if self.is_heard || self.is_answered() || self.staggered_until.is_some() {
+    fn next_from_queue(&mut self, now: Instant) -> Option<Target> {
+        self.unowned_since?;
+        if self.is_reached || self.is_answered() || self.staggered_until.is_some() {
             return None;
         }
         while let Some(next) = self.queue.pop_front() {
@@ -310,7 +311,7 @@ impl Finder {
         if self.is_answered() {
             return None;
         }
-        let staggered = self.staggered_until.filter(|_| self.orphan_since.is_some());
+        let staggered = self.staggered_until.filter(|_| self.unowned_since.is_some());
         [self.next_round_at, staggered].into_iter().flatten().min()
     }
 

@@ -17,7 +17,7 @@ impl Target {
     /// Returns whether both targets appear to lead to the same node. If both names are known, only the names
     /// are compared, because two control nodes can share an address: a virtual one, or the same private
     /// address behind different routers.
-    pub(super) fn meets(&self, other: &Self) -> bool {
+    pub(super) fn is_same_node(&self, other: &Self) -> bool {
         match (&self.node, &other.node) {
             (Some(node), Some(other)) => node == other,
             _ => self.addresses.iter().any(|address| other.addresses.contains(address)),
@@ -33,7 +33,7 @@ impl From<Standby> for Target {
 
 /// A dial in progress.
 #[derive(Debug)]
-pub(super) struct Dialling {
+pub(super) struct PendingDial {
     pub(super) target: Target,
     /// Whether the peer has responded, so that it will either admit or reject the worker.
     pub(super) is_answered: bool,

@@ -17,7 +17,7 @@ fn standby(name: &str, port: u16) -> Standby {
 }
 
 /// Finishes the first pending dial to `node`, or to an unnamed address if `node` is `None`.
-fn ended(finder: &mut Finder, now: Instant, node: Option<&str>, outcome: Dialled) {
+fn finish_dial(finder: &mut Finder, now: Instant, node: Option<&str>, outcome: Dialled) {
     let node = node.map(id);
     let dialling = finder.dialling.iter().find(|dialling| dialling.target.node == node);
     let target = dialling.map_or(Target { node, addresses: vec![] }, |dialling| dialling.target.clone());
@@ -29,7 +29,7 @@ fn dialled(finder: &mut Finder, now: Instant) -> Vec<Option<String>> {
 }
 
 #[test]
-fn an_orphan_dials_its_last_owner_and_the_standbys_first() {
+fn unowned_worker_dials_last_owner_and_standbys_first() {
     let now = Instant::now();
     let mut finder = Finder::new(FinderConfig::default(), 1, now, None);
     finder.handle_discovered(now, [address(9)]);
@@ -38,7 +38,7 @@ fn an_orphan_dials_its_last_owner_and_the_standbys_first() {
     finder.handle_orphaned(now);
     finder.handle_timeout(now);
     assert_eq!(dialled(&mut finder, now), [Some("a".to_owned())]);
-    ended(&mut finder, now, Some("a"), Dialled::Failed);
+    finish_dial(&mut finder, now, Some("a"), Dialled::Failed);
     assert_eq!(
         dialled(&mut finder, now),
         [Some("b".to_owned())],
@@ -51,7 +51,7 @@ fn an_orphan_dials_its_last_owner_and_the_standbys_first() {
 }
 
 #[test]
-fn the_owner_of_the_last_process_comes_before_whom_discovery_finds() {
+fn previous_owner_is_dialled_before_discovered_addresses() {
     let now = Instant::now();
     let found = [address(9)];
     let mut finder = Finder::new(FinderConfig::default(), 1, now, Some(standby("a", 1)));
@@ -60,7 +60,7 @@ fn the_owner_of_the_last_process_comes_before_whom_discovery_finds() {
     finder.handle_discovered(now, found.clone());
     finder.handle_timeout(now);
     assert_eq!(dialled(&mut finder, now), []);
-    ended(&mut finder, now, Some("a"), Dialled::Failed);
+    finish_dial(&mut finder, now, Some("a"), Dialled::Failed);
     assert_eq!(dialled(&mut finder, now), [None], "a failed dial starts the next one immediately");
 
     let mut finder = Finder::new(FinderConfig::default(), 1, now, Some(standby("a", 1)));
@@ -76,7 +76,7 @@ fn the_owner_of_the_last_process_comes_before_whom_discovery_finds() {
 }
 
 #[test]
-fn a_last_owner_that_has_died_is_out_of_reach_once_the_standby_names_it() {
+fn dead_owner_is_reported_unreachable_after_redirect_from_standby() {
     let now = Instant::now();
     let mut finder = Finder::new(FinderConfig::default(), 1, now, None);
     finder.handle_owned(vec![standby("a", 1), standby("b", 2), standby("c", 3)]);
@@ -84,7 +84,7 @@ fn a_last_owner_that_has_died_is_out_of_reach_once_the_standby_names_it() {
     finder.handle_timeout(now);
     for (dials, reached) in [("a", false), ("b", true)] {
         assert_eq!(dialled(&mut finder, now), [Some(dials.to_owned())]);
-        ended(&mut finder, now, Some(dials), if reached { Dialled::Reached } else { Dialled::Failed });
+        finish_dial(&mut finder, now, Some(dials), if reached { Dialled::Reached } else { Dialled::Failed });
     }
     finder.handle_linked(now, id("b"));
     finder.handle_redirect(now, standby("a", 1));
@@ -93,12 +93,12 @@ fn a_last_owner_that_has_died_is_out_of_reach_once_the_standby_names_it() {
         [Some("a".to_owned())],
         "no other node is dialled once one was reached"
     );
-    ended(&mut finder, now, Some("a"), Dialled::Failed);
+    finish_dial(&mut finder, now, Some("a"), Dialled::Failed);
     assert_eq!(finder.poll_out_of_reach(), Some(id("a")));
 }
 
 #[test]
-fn control_nodes_with_an_address_in_common_are_dialled_each() {
+fn control_nodes_that_share_an_address_are_all_dialled() {
     let node = |name: &str, ports: &[u16]| {
         let addresses = AddressList::new(ports.iter().copied().map(address)).unwrap();
         Standby { node: id(name), addresses }
@@ -138,40 +138,40 @@ fn control_nodes_with_an_address_in_common_are_dialled_each() {
 }
 
 #[test]
-fn an_address_without_a_name_is_that_of_the_node_that_is_dialled_there() {
+fn unnamed_target_matches_node_with_the_same_address() {
     let target = |node: Option<&str>, ports: &[u16]| Target {
         node: node.map(id),
         addresses: ports.iter().copied().map(address).collect(),
     };
     let known = target(Some("a"), &[1, 9]);
-    assert!(known.meets(&target(None, &[9])) && target(None, &[9]).meets(&known));
-    assert!(target(None, &[9]).meets(&target(None, &[9])));
-    assert!(!known.meets(&target(None, &[2])) && !target(None, &[2]).meets(&known));
+    assert!(known.is_same_node(&target(None, &[9])) && target(None, &[9]).is_same_node(&known));
+    assert!(target(None, &[9]).is_same_node(&target(None, &[9])));
+    assert!(!known.is_same_node(&target(None, &[2])) && !target(None, &[2]).is_same_node(&known));
 }
 
 #[test]
-fn a_redirect_is_followed_at_once_unless_the_link_is_there() {
+fn redirect_is_followed_immediately_unless_already_linked() {
     let now = Instant::now();
     let mut finder = Finder::new(FinderConfig::default(), 1, now, None);
     finder.handle_redirect(now, standby("b", 2));
     assert_eq!(dialled(&mut finder, now), [Some("b".to_owned())]);
-    ended(&mut finder, now, Some("b"), Dialled::Reached);
+    finish_dial(&mut finder, now, Some("b"), Dialled::Reached);
     finder.handle_linked(now, id("b"));
     finder.handle_redirect(now, standby("b", 2));
     assert_eq!(dialled(&mut finder, now), Vec::<Option<String>>::new());
 }
 
 #[test]
-fn an_owner_that_two_dials_have_not_reached_is_out_of_reach_until_there_is_a_link() {
+fn owner_is_unreachable_after_two_failed_dials_until_linked() {
     let now = Instant::now();
     let mut finder = Finder::new(FinderConfig::default(), 1, now, None);
     finder.handle_linked(now, id("b"));
     finder.handle_redirect(now, standby("a", 1));
-    ended(&mut finder, now, Some("a"), Dialled::Failed);
-    ended(&mut finder, now, Some("c"), Dialled::Failed);
-    ended(&mut finder, now, None, Dialled::Failed);
+    finish_dial(&mut finder, now, Some("a"), Dialled::Failed);
+    finish_dial(&mut finder, now, Some("c"), Dialled::Failed);
+    finish_dial(&mut finder, now, None, Dialled::Failed);
     assert_eq!(finder.poll_out_of_reach(), None, "failed dials to other nodes do not count");
-    ended(&mut finder, now, Some("a"), Dialled::Failed);
+    finish_dial(&mut finder, now, Some("a"), Dialled::Failed);
     assert_eq!(finder.poll_out_of_reach(), Some(id("a")));
     assert_eq!(finder.poll_out_of_reach(), None, "the owner is reported only once");
     finder.handle_redirect(now, standby("a", 1));
@@ -181,14 +181,14 @@ fn an_owner_that_two_dials_have_not_reached_is_out_of_reach_until_there_is_a_lin
     finder.handle_redirect(now, standby("a", 1));
     assert_eq!(finder.poll_out_of_reach(), None, "a link resets the failure count");
     for _ in 0..2 {
-        ended(&mut finder, now, Some("a"), Dialled::Failed);
+        finish_dial(&mut finder, now, Some("a"), Dialled::Failed);
     }
     finder.handle_owned(vec![standby("b", 2)]);
     assert_eq!(finder.poll_out_of_reach(), None, "a worker with an owner reports nothing");
 }
 
 #[test]
-fn addresses_that_were_found_are_dialled_one_after_the_other_until_somebody_is_reached() {
+fn discovered_addresses_are_dialled_in_turn_until_one_is_reached() {
     let now = Instant::now();
     let mut finder = Finder::new(FinderConfig::default(), 1, now, None);
     finder.handle_discovered(now, (1..=4).map(address));
@@ -198,9 +198,9 @@ fn addresses_that_were_found_are_dialled_one_after_the_other_until_somebody_is_r
     let now = now + STAGGER;
     finder.handle_timeout(now);
     assert_eq!(dialled(&mut finder, now), [None], "the second dial overlaps the first");
-    ended(&mut finder, now, None, Dialled::Failed);
+    finish_dial(&mut finder, now, None, Dialled::Failed);
     assert_eq!(dialled(&mut finder, now), [None], "a failed dial starts the next one immediately");
-    ended(&mut finder, now, None, Dialled::Reached);
+    finish_dial(&mut finder, now, None, Dialled::Reached);
     assert_eq!(dialled(&mut finder, now), [], "dialling pauses once a node was reached");
     finder.handle_linked(now, id("a"));
     let now = finder.poll_timeout().unwrap();
@@ -209,7 +209,7 @@ fn addresses_that_were_found_are_dialled_one_after_the_other_until_somebody_is_r
 }
 
 #[test]
-fn who_is_owned_waits_for_nothing_whatever_it_is_told() {
+fn owned_worker_neither_dials_nor_sets_timers() {
     let now = Instant::now();
     let mut finder = Finder::new(FinderConfig::default(), 1, now, None);
     finder.handle_owned(vec![standby("a", 1)]);
@@ -221,7 +221,7 @@ fn who_is_owned_waits_for_nothing_whatever_it_is_told() {
 }
 
 #[test]
-fn the_next_owner_is_dialled_beside_the_present_one() {
+fn next_owner_is_dialled_while_still_owned() {
     let now = Instant::now();
     let mut finder = Finder::new(FinderConfig::default(), 1, now, None);
     finder.handle_owned(vec![standby("a", 1)]);
@@ -231,7 +231,7 @@ fn the_next_owner_is_dialled_beside_the_present_one() {
 }
 
 #[test]
-fn whoever_is_found_late_is_dialled_at_once() {
+fn late_discovered_address_is_dialled_immediately() {
     let now = Instant::now();
     let mut finder = Finder::new(FinderConfig::default(), 1, now, None);
     finder.handle_timeout(now);
@@ -242,7 +242,7 @@ fn whoever_is_found_late_is_dialled_at_once() {
 }
 
 #[test]
-fn what_is_found_last_is_never_crowded_out() {
+fn newest_discovered_addresses_are_always_kept() {
     let now = Instant::now();
     let mut finder = Finder::new(FinderConfig::default(), 7, now, None);
     finder.handle_discovered(now, (1..).map(address).take(DISCOVERED_MAX));
@@ -256,7 +256,7 @@ fn what_is_found_last_is_never_crowded_out() {
 }
 
 #[test]
-fn rounds_wait_no_longer_than_their_window() {
+fn backoff_stays_within_its_window() {
     let mut now = Instant::now();
     let start = now;
     let config = FinderConfig::default();
@@ -265,10 +265,11 @@ fn rounds_wait_no_longer_than_their_window() {
     for _ in 0..40 {
         finder.handle_timeout(now);
         assert_eq!(finder.poll_dial(now).map(|target| target.addresses.len()), Some(1));
-        ended(&mut finder, now, None, Dialled::Failed);
+        finish_dial(&mut finder, now, None, Dialled::Failed);
         let next = finder.poll_timeout().unwrap();
-        let most = if now - start < YOUNG { config.backoff_max } else { config.backoff_max_later };
-        assert!(next > now && next - now <= most + config.attach_timeout);
+        let window_max =
+            if now - start < INITIAL_PHASE { config.backoff_max } else { config.backoff_max_later };
+        assert!(next > now && next - now <= window_max + config.attach_timeout);
         now = next;
     }
 }
@@ -287,7 +288,7 @@ fn answered() -> (Finder, Instant, Target) {
 }
 
 #[test]
-fn whoever_has_answered_is_waited_for() {
+fn finder_waits_for_node_that_has_responded() {
     let (mut finder, now, first) = answered();
     assert_eq!(finder.poll_timeout(), None);
     let later = now + Duration::from_secs(11);
@@ -303,7 +304,7 @@ fn whoever_has_answered_is_waited_for() {
 }
 
 #[test]
-fn nobody_waits_for_an_address_that_is_silent_because_another_one_has_answered() {
+fn finder_does_not_wait_for_silent_address_after_another_responded() {
     let (mut finder, now, first) = answered();
     finder.handle_answered(&first, false);
     let later = finder.poll_timeout().unwrap();
@@ -313,7 +314,7 @@ fn nobody_waits_for_an_address_that_is_silent_because_another_one_has_answered()
 }
 
 #[test]
-fn a_node_that_has_too_much_to_do_is_left_alone_and_another_one_is_asked_next() {
+fn busy_node_causes_backoff_and_another_node_is_dialled_next() {
     let now = Instant::now();
     let config = FinderConfig::default();
     let mut finder = Finder::new(config.clone(), 1, now, None);
@@ -323,10 +324,10 @@ fn a_node_that_has_too_much_to_do_is_left_alone_and_another_one_is_asked_next() 
         let now = finder.poll_timeout().unwrap();
         finder.handle_timeout(now);
         assert_eq!(dialled(&mut finder, now), [Some(expected.to_owned())]);
-        ended(&mut finder, now, Some(expected), Dialled::Busy);
+        finish_dial(&mut finder, now, Some(expected), Dialled::Busy);
         assert_eq!(dialled(&mut finder, now), []);
-        let pause = finder.poll_timeout().unwrap() - now;
-        assert!(pause <= config.backoff_max, "{pause:?}");
+        let backoff = finder.poll_timeout().unwrap() - now;
+        assert!(backoff <= config.backoff_max, "{backoff:?}");
     }
     assert_eq!(finder.poll_out_of_reach(), None, "a busy node is not unreachable");
 }

@@ -22,7 +22,7 @@ pub(crate) enum To {
 
 /// A link with ordered lanes in each direction. Frames sent after the link is lost are dropped.
 #[derive(Debug)]
-pub(crate) struct Wire {
+pub(crate) struct Link {
     pub(crate) control: &'static str,
     pub(crate) lanes: BTreeMap<(To, Lane), VecDeque<Frame>>,
     pub(crate) worker_up: bool,
@@ -31,7 +31,7 @@ pub(crate) struct Wire {
     pub(crate) dead: bool,
 }
 
-impl Wire {
+impl Link {
     pub(crate) fn new(control: &'static str) -> Self {
         Self { control, lanes: BTreeMap::new(), worker_up: true, control_up: true, dead: false }
     }
@@ -89,19 +89,19 @@ pub(crate) struct ControlEnd {
     pub(crate) core: ShardCore,
     pub(crate) view: View,
     /// The batches of events that handlers are processing.
-    pub(crate) hand: VecDeque<Handle>,
+    pub(crate) pending_batches: VecDeque<Handle>,
     /// The calls that were submitted and have no outcome yet.
     pub(crate) open: BTreeSet<CallId>,
     pub(crate) replies: Vec<(CallId, Outcome)>,
     pub(crate) statuses: Vec<(NodeStatus, Option<Fence>)>,
     pub(crate) redelivered: u64,
     pub(crate) forgotten: usize,
-    pub(crate) handed: Vec<Handle>,
+    pub(crate) dispatched: Vec<Handle>,
     /// The task starts and ends that this node has reported.
-    pub(crate) lives: Lives,
+    pub(crate) lifecycles: TaskLifecycles,
     /// The tasks of earlier worker boots that were reported as lost, each with the first sequence number that
     /// may be missing.
-    pub(crate) told_end: Vec<(TaskId, u64)>,
+    pub(crate) lost_tasks: Vec<(TaskId, u64)>,
 }
 
 impl ControlEnd {
@@ -110,20 +110,20 @@ impl ControlEnd {
             boot: Boot { node: node(name), generation: Generation::from_u64(generation) },
             core: ShardCore::new(config.clone(), Arc::new(view.clone()), 1),
             view,
-            hand: VecDeque::new(),
+            pending_batches: VecDeque::new(),
             open: BTreeSet::new(),
             replies: Vec::new(),
             statuses: Vec::new(),
             redelivered: 0,
             forgotten: 0,
-            handed: Vec::new(),
-            told_end: Vec::new(),
-            lives: Lives::default(),
+            dispatched: Vec::new(),
+            lost_tasks: Vec::new(),
+            lifecycles: TaskLifecycles::default(),
         }
     }
 
     pub(crate) fn outcomes(&self, id: &CallId) -> Vec<&Outcome> {
-        self.replies.iter().filter(|(of, _)| of == id).map(|(_, outcome)| outcome).collect()
+        self.replies.iter().filter(|(call, _)| call == id).map(|(_, outcome)| outcome).collect()
     }
 
     pub(crate) fn status(&self) -> Option<NodeStatus> {
@@ -134,21 +134,21 @@ impl ControlEnd {
 /// The task starts and ends that a control node has reported. Asserts that each task starts before it ends,
 /// and that its outcome does not change.
 #[derive(Default)]
-pub(crate) struct Lives {
+pub(crate) struct TaskLifecycles {
     /// The number of times that each task was reported as started.
     pub(crate) started: BTreeMap<TaskId, usize>,
     pub(crate) ended: BTreeMap<TaskId, EndSummary>,
-    pub(crate) endings: BTreeMap<TaskId, TaskEnding>,
+    pub(crate) exit_statuses: BTreeMap<TaskId, TaskEnding>,
     running: BTreeSet<TaskId>,
 }
 
-impl Lives {
-    pub(crate) fn starts(&mut self, task: TaskId) {
+impl TaskLifecycles {
+    pub(crate) fn record_start(&mut self, task: TaskId) {
         *self.started.entry(task.clone()).or_default() += 1;
         self.running.insert(task);
     }
 
-    pub(crate) fn ends(&mut self, task: &TaskId, end: &EndSummary) {
+    pub(crate) fn record_end(&mut self, task: &TaskId, end: &EndSummary) {
         assert!(self.running.remove(task), "{task} ended without being reported as started");
         if let Some(before) = self.ended.insert(task.clone(), end.clone()) {
             // An end can be reported again after a move. If the worker restarts first, the task is reported
@@ -202,7 +202,7 @@ impl WorkerEnd {
 
     /// Records a task's start. For a job's task, asserts that no other attempt of the instance is running and
     /// that no later attempt has started.
-    pub(crate) fn begins(&mut self, task: &TaskId, instance: Option<Instance>) {
+    pub(crate) fn record_start(&mut self, task: &TaskId, instance: Option<Instance>) {
         let Some(new) = instance else { return };
         for (other, before) in &self.begun {
             if (before.job(), before.name()) == (new.job(), new.name()) {

@@ -14,14 +14,14 @@ type Log = (Generation, TaskId);
 pub(crate) struct History {
     granted: BTreeSet<(Generation, Fence)>,
     last_granted: Option<(LinkNumber, Fence)>,
-    present: Option<(LinkNumber, Fence)>,
+    current: Option<(LinkNumber, Fence)>,
     delivering: Option<(LinkNumber, Call)>,
     begun: BTreeSet<CallId>,
     outcomes: BTreeMap<CallId, Outcome>,
     /// The events that each task has emitted. `None` is the task's end.
-    said: BTreeMap<Log, Vec<Option<Bytes>>>,
+    emitted: BTreeMap<Log, Vec<Option<Bytes>>>,
     handled: BTreeMap<Log, BTreeSet<u64>>,
-    handed: BTreeMap<Log, BTreeSet<u64>>,
+    dispatched: BTreeMap<Log, BTreeSet<u64>>,
     cursors: BTreeMap<(Boot, Log), u64>,
     pub(crate) gaps: BTreeMap<Log, Vec<(u64, u64)>>,
     /// Whether a link was cut or a node crashed. Only then may an event be handled twice.
@@ -52,11 +52,11 @@ impl History {
     }
 
     pub(crate) fn owned(&mut self) {
-        self.present = self.last_granted;
+        self.current = self.last_granted;
     }
 
     pub(crate) fn orphaned(&mut self) {
-        self.present = None;
+        self.current = None;
     }
 
     pub(crate) fn delivering(&mut self, call: Option<(LinkNumber, Call)>) {
@@ -71,37 +71,37 @@ impl History {
             self.delivering.as_ref().expect("a call should start only while it is being delivered");
         assert_eq!(call.id, *id);
         assert_eq!(call.generation, generation, "{id} runs in another boot");
-        assert_eq!(self.present, Some((*link, call.fence)), "{id} runs under a stale fence");
+        assert_eq!(self.current, Some((*link, call.fence)), "{id} runs under a stale fence");
     }
 
     /// Records an outcome that the worker sent. Asserts that a call reported as not executed never started,
     /// and that an outcome never changes.
-    pub(crate) fn worker_said(&mut self, said: &OutcomeOf) {
-        match &said.outcome {
+    pub(crate) fn record_outcome(&mut self, sent: &OutcomeOf) {
+        match &sent.outcome {
             Outcome::NotExecuted(_) => assert!(
-                !self.begun.contains(&said.id),
+                !self.begun.contains(&sent.id),
                 "{} was reported as not executed after it started",
-                said.id
+                sent.id
             ),
             Outcome::Unknown(_) => {}
             outcome => {
-                let before = self.outcomes.entry(said.id.clone()).or_insert_with(|| outcome.clone());
-                assert_eq!(before, outcome, "the outcome of {} changed", said.id);
+                let before = self.outcomes.entry(sent.id.clone()).or_insert_with(|| outcome.clone());
+                assert_eq!(before, outcome, "the outcome of {} changed", sent.id);
             }
         }
     }
 
-    pub(crate) fn said(&mut self, generation: Generation, task: &TaskId, body: Option<Bytes>) {
-        self.said.entry((generation, task.clone())).or_default().push(body);
+    pub(crate) fn record_emit(&mut self, generation: Generation, task: &TaskId, body: Option<Bytes>) {
+        self.emitted.entry((generation, task.clone())).or_default().push(body);
     }
 
     /// Records a batch passed to an event handler. Asserts that the events are in order and unchanged, that
     /// none is skipped, and that none is repeated without a fault.
-    pub(crate) fn handed(&mut self, control: &Boot, batch: &Handle) {
+    pub(crate) fn record_dispatch(&mut self, control: &Boot, batch: &Handle) {
         let log = (batch.generation, batch.task.clone());
-        let said = self.said.get(&log).map_or(&[][..], Vec::as_slice);
+        let emitted = self.emitted.get(&log).map_or(&[][..], Vec::as_slice);
         let cursor = self.cursors.entry((control.clone(), log.clone())).or_default();
-        let handed = self.handed.entry(log.clone()).or_default();
+        let record_dispatch = self.dispatched.entry(log.clone()).or_default();
         let handled = self.handled.entry(log.clone()).or_default();
         let first = batch.entries.first().expect("a batch should not be empty").0;
         assert!(
@@ -122,17 +122,17 @@ impl History {
             *cursor = through(entry.0, &entry.1);
             for number in entry.0..=*cursor {
                 assert!(
-                    handed.insert(number) || self.faulty,
+                    record_dispatch.insert(number) || self.faulty,
                     "event {number} was dispatched twice without a fault"
                 );
             }
             let index =
                 |number: u64| usize::try_from(number - 1).expect("the sequence number should fit a usize");
             match &entry.1 {
-                EventBody::Emitted(body) => assert_eq!(said[index(entry.0)].as_ref(), Some(body)),
-                EventBody::Ended(_) => assert_eq!(said[index(entry.0)..], [None]),
+                EventBody::Emitted(body) => assert_eq!(emitted[index(entry.0)].as_ref(), Some(body)),
+                EventBody::Ended(_) => assert_eq!(emitted[index(entry.0)..], [None]),
                 EventBody::Gap { through } => {
-                    assert!(said[index(*through)].is_some(), "a gap covers the task's end");
+                    assert!(emitted[index(*through)].is_some(), "a gap covers the task's end");
                     self.gaps.entry(log.clone()).or_default().push((entry.0, *through));
                 }
             }
@@ -141,7 +141,7 @@ impl History {
 
     /// Records that a control node has stopped tracking the worker's events.
     pub(crate) fn forgotten(&mut self, control: &Boot) {
-        self.cursors.retain(|(of, _), _| of != control);
+        self.cursors.retain(|(boot, _), _| boot != control);
     }
 
     /// Records that a handler has finished a batch.
@@ -169,9 +169,9 @@ impl History {
 
     /// Returns the task and sequence number of each event of this boot that has not been handled.
     pub(crate) fn missing(&self, generation: Generation) -> Vec<(TaskId, u64)> {
-        let of_boot = self.said.iter().filter(|((of, _), _)| *of == generation);
+        let of_boot = self.emitted.iter().filter(|((log_generation, _), _)| *log_generation == generation);
         of_boot
-            .flat_map(|(log, said)| (1..=said.len() as u64).map(move |number| (log, number)))
+            .flat_map(|(log, emitted)| (1..=emitted.len() as u64).map(move |number| (log, number)))
             .filter(|(log, number)| !self.handled.get(*log).is_some_and(|handled| handled.contains(number)))
             .map(|(log, number)| (log.1.clone(), number))
             .collect()

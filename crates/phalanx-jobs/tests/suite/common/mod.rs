@@ -5,13 +5,13 @@
 //! a core rejects a correct peer for a protocol violation.
 #![allow(clippy::disallowed_methods, reason = "a manual clock has to begin somewhere")]
 
-mod crowd;
 mod ends;
+mod fleet;
 mod history;
 mod world;
 
-pub(crate) use crowd::Crowd;
-pub(crate) use ends::{ControlEnd, To, View, Wire, WorkerEnd};
+pub(crate) use ends::{ControlEnd, Link, To, View, WorkerEnd};
+pub(crate) use fleet::Fleet;
 pub(crate) use history::History;
 pub(crate) use world::World;
 

@@ -13,7 +13,7 @@ use phalanx_jobs::{
 };
 
 use super::history::{last, state_after};
-use super::{ControlEnd, History, To, View, Wire, WorkerEnd, bytes, node};
+use super::{ControlEnd, History, Link, To, View, WorkerEnd, bytes, node};
 
 pub(crate) struct World {
     pub(crate) now: Instant,
@@ -21,14 +21,14 @@ pub(crate) struct World {
     pub(crate) config: Config,
     pub(crate) worker: WorkerEnd,
     pub(crate) controls: BTreeMap<&'static str, ControlEnd>,
-    pub(crate) wires: BTreeMap<LinkNumber, Wire>,
+    pub(crate) wires: BTreeMap<LinkNumber, Link>,
     pub(crate) history: History,
     /// Whether event handlers return immediately and the worker follows redirects.
     pub(crate) automatic: bool,
     /// Whether the handlers' state is small enough for a checkpoint.
     pub(crate) checkpoints: bool,
     /// The handover messages in flight between control nodes, queued by (receiver, sender).
-    pub(crate) words: BTreeMap<(&'static str, &'static str), VecDeque<Message>>,
+    pub(crate) peer_messages: BTreeMap<(&'static str, &'static str), VecDeque<Message>>,
     /// The wire version of new links.
     pub(crate) wire: u16,
     boots: u64,
@@ -61,7 +61,7 @@ impl World {
             history: History::default(),
             automatic: true,
             checkpoints: true,
-            words: BTreeMap::new(),
+            peer_messages: BTreeMap::new(),
             wire: 1,
             boots: 1,
             links: 0,
@@ -103,7 +103,7 @@ impl World {
     pub(crate) fn connect(&mut self, control: &'static str) -> LinkNumber {
         self.links += 1;
         let link = LinkNumber(self.links);
-        self.wires.insert(link, Wire::new(control));
+        self.wires.insert(link, Link::new(control));
         let (now, boot) = (self.now, self.worker.boot.clone());
         let peer = self.controls[control].boot.clone();
         self.worker.core.handle_session(now, link, peer);
@@ -125,17 +125,17 @@ impl World {
         wire.dead = true;
         wire.lanes.clear();
         let (control, now) = (wire.control, self.now);
-        let tell_worker = worker_sees && wire.worker_up;
-        let tell_control = control_sees && wire.control_up;
+        let notify_worker = worker_sees && wire.worker_up;
+        let notify_control = control_sees && wire.control_up;
         wire.worker_up &= !worker_sees;
         wire.control_up &= !control_sees;
         if !wire.worker_up && !wire.control_up {
             self.wires.remove(&link);
         }
-        if tell_worker {
+        if notify_worker {
             self.worker.core.handle_link_lost(now, link);
         }
-        if tell_control {
+        if notify_control {
             self.control(control).core.handle_link_lost(now, link, false);
         }
         self.drain();
@@ -151,7 +151,7 @@ impl World {
     }
 
     /// Notifies both ends of every dead link, as the transport's keep-alive would.
-    pub(crate) fn bury_dead_links(&mut self) {
+    pub(crate) fn close_dead_links(&mut self) {
         let dead: Vec<LinkNumber> =
             self.wires.iter().filter(|(_, wire)| wire.dead).map(|(link, _)| *link).collect();
         for link in dead {
@@ -173,8 +173,8 @@ impl World {
 
     /// Returns the live links of a control node.
     pub(crate) fn links_of(&self, control: &str) -> Vec<LinkNumber> {
-        let of = |(_, wire): &(&LinkNumber, &Wire)| wire.control == control && !wire.dead;
-        self.wires.iter().filter(of).map(|(link, _)| *link).collect()
+        let is_live_link = |(_, wire): &(&LinkNumber, &Link)| wire.control == control && !wire.dead;
+        self.wires.iter().filter(is_live_link).map(|(link, _)| *link).collect()
     }
 
     // Boots and views.
@@ -188,7 +188,7 @@ impl World {
         let control = self.control(name);
         let view = control.view.clone();
         *control = ControlEnd::new(name, boots, view, &config);
-        self.words.retain(|(to, from), _| *to != name && *from != name);
+        self.peer_messages.retain(|(to, from), _| *to != name && *from != name);
         let links: Vec<LinkNumber> =
             self.wires.iter().filter(|(_, wire)| wire.control == name).map(|(link, _)| *link).collect();
         for link in links {
@@ -241,7 +241,7 @@ impl World {
     pub(crate) fn call_within(&mut self, control: &'static str, verb: Verb, time: Duration) -> CallId {
         self.calls += 1;
         let id = CallId { caller: self.controls[control].boot.clone(), sequence: self.calls };
-        self.enter(control, self.proxy_call(id.clone(), verb, time));
+        self.submit(control, self.proxy_call(id.clone(), verb, time));
         id
     }
 
@@ -249,7 +249,7 @@ impl World {
         ProxyCall { id, generation: self.worker.boot.generation, deadline: self.now + time, verb }
     }
 
-    pub(crate) fn enter(&mut self, control: &'static str, call: ProxyCall) {
+    pub(crate) fn submit(&mut self, control: &'static str, call: ProxyCall) {
         let now = self.now;
         let control = self.control(control);
         assert!(
@@ -275,7 +275,7 @@ impl World {
     pub(crate) fn emit(&mut self, task: &TaskId, body: Bytes) {
         let generation = self.worker.boot.generation;
         if self.worker.tasks.contains(task) {
-            self.history.said(generation, task, Some(body.clone()));
+            self.history.record_emit(generation, task, Some(body.clone()));
         }
         self.worker.core.handle_emit(task, body);
         self.drain();
@@ -283,7 +283,7 @@ impl World {
 
     pub(crate) fn end(&mut self, task: &TaskId, end: TaskEnd) {
         assert!(self.worker.tasks.remove(task), "{task} should be running");
-        self.history.said(self.worker.boot.generation, task, None);
+        self.history.record_emit(self.worker.boot.generation, task, None);
         self.worker.core.handle_task_end(self.now, task, end);
         self.drain();
     }
@@ -291,7 +291,7 @@ impl World {
     /// Finishes a control node's oldest pending batch of events. Returns whether there was one.
     pub(crate) fn handle_one(&mut self, control: &'static str) -> bool {
         let now = self.now;
-        let Some(batch) = self.control(control).hand.pop_front() else { return false };
+        let Some(batch) = self.control(control).pending_batches.pop_front() else { return false };
         self.history.returned(&batch);
         let through = last(&batch);
         let state = self.checkpoints.then(|| state_after(through));
@@ -327,11 +327,13 @@ impl World {
     }
 
     /// Delivers the first handover message from one control node to another. Returns whether there was one.
-    pub(crate) fn deliver_word(&mut self, to: &'static str, from: &'static str) -> bool {
+    pub(crate) fn deliver_peer_message(&mut self, to: &'static str, from: &'static str) -> bool {
         let now = self.now;
-        let Some(word) = self.words.get_mut(&(to, from)).and_then(VecDeque::pop_front) else { return false };
+        let Some(message) = self.peer_messages.get_mut(&(to, from)).and_then(VecDeque::pop_front) else {
+            return false;
+        };
         let core = &mut self.control(to).core;
-        match word {
+        match message {
             Message::Wanted(wanted) => core.handle_wanted(now, &node(from), &wanted),
             Message::Offer(offer) => core.handle_offer(now, node(from), offer),
             Message::Declined(declined) => core.handle_declined(now, &node(from), &declined),
@@ -341,10 +343,16 @@ impl World {
         true
     }
 
-    fn say(&mut self, to: &phalanx_base::NodeId, from: &'static str, word: impl Into<Message>) {
+    fn send_peer_message(
+        &mut self,
+        to: &phalanx_base::NodeId,
+        from: &'static str,
+        message: impl Into<Message>,
+    ) {
         let to = if to.as_str() == "a" { "a" } else { "b" };
-        let word = Message::from_frame(&word.into().to_frame()).expect("an encoded message should decode");
-        self.words.entry((to, from)).or_default().push_back(word);
+        let message =
+            Message::from_frame(&message.into().to_frame()).expect("an encoded message should decode");
+        self.peer_messages.entry((to, from)).or_default().push_back(message);
     }
 
     /// Returns the lanes that have frames queued. Event lanes come first, so that events overtake all other
@@ -371,7 +379,7 @@ impl World {
                 }
             } else if let Some((link, to, lane)) = self.waiting().first().copied() {
                 self.deliver(link, to, lane);
-            } else if self.deliver_word("a", "b") || self.deliver_word("b", "a") {
+            } else if self.deliver_peer_message("a", "b") || self.deliver_peer_message("b", "a") {
             } else if !(self.automatic && (self.handle_one("a") || self.handle_one("b"))) {
                 return;
             }
@@ -402,7 +410,7 @@ impl World {
     }
 
     /// Advances the clock, delivering all frames and messages along the way.
-    pub(crate) fn pass(&mut self, time: Duration) {
+    pub(crate) fn advance(&mut self, time: Duration) {
         let end = self.now + time;
         self.settle();
         while self.now < end {
@@ -437,7 +445,7 @@ impl World {
         let ended: Vec<TaskId> = self.worker.held.iter().filter(|task| has_ended(task)).cloned().collect();
         for task in ended {
             self.worker.held.remove(&task);
-            self.history.said(generation, &task, None);
+            self.history.record_emit(generation, &task, None);
         }
     }
 
@@ -450,13 +458,13 @@ impl World {
                 self.push(transmit.link, To::Worker, transmit.lane, transmit.frame);
                 return true;
             }
-            if let Some((_, task, ending)) = self.control(name).core.poll_ending() {
-                let lives = &mut self.control(name).lives;
+            if let Some((_, task, exit_status)) = self.control(name).core.poll_ending() {
+                let lifecycles = &mut self.control(name).lifecycles;
                 assert!(
-                    !lives.ended.contains_key(&task) || lives.endings.contains_key(&task),
+                    !lifecycles.ended.contains_key(&task) || lifecycles.exit_statuses.contains_key(&task),
                     "the exit status should be reported before the task's end"
                 );
-                lives.endings.insert(task, ending);
+                lifecycles.exit_statuses.insert(task, exit_status);
                 return true;
             }
             if let Some(event) = self.control(name).core.poll_event() {
@@ -482,7 +490,7 @@ impl World {
             Message::Attached(attached) => {
                 self.history.granted(self.worker.boot.generation, link, &attached);
             }
-            Message::Outcome(outcome) => self.history.worker_said(&outcome),
+            Message::Outcome(outcome) => self.history.record_outcome(&outcome),
             _ => {}
         }
         self.push(link, To::Control, lane, frame);
@@ -508,7 +516,7 @@ impl World {
                         "the task should have been reported as accepted"
                     ),
                 }
-                self.worker.begins(&task, instance);
+                self.worker.record_start(&task, instance);
                 self.worker.tasks.insert(task);
                 assert!(self.worker.tasks.len() <= self.config.tasks_max);
             }
@@ -523,7 +531,7 @@ impl World {
             WorkerEvent::StopTask(task, at) => self.worker.stopping.push((task, at)),
             WorkerEvent::AbortTask(task) => {
                 // The core ends an aborted task immediately.
-                self.history.said(generation, &task, None);
+                self.history.record_emit(generation, &task, None);
                 self.worker.tasks.remove(&task);
                 self.worker.aborted.push(task);
             }
@@ -554,14 +562,14 @@ impl World {
                 else {
                     panic!("unexpected batch for an ended boot: {batch:?}")
                 };
-                control.told_end.push((batch.task.clone(), *first));
+                control.lost_tasks.push((batch.task.clone(), *first));
                 let (now, core) = (self.now, &mut control.core);
                 core.handle_handled(now, &batch.worker, batch.generation, &batch.task, last(&batch), None);
             }
             ControlEvent::Handle(batch) => {
-                self.history.handed(&control.boot, &batch);
-                control.handed.push(batch.clone());
-                control.hand.push_back(batch);
+                self.history.record_dispatch(&control.boot, &batch);
+                control.dispatched.push(batch.clone());
+                control.pending_batches.push_back(batch);
             }
             ControlEvent::Status { status, hosted, .. } => control.statuses.push((status, hosted)),
             ControlEvent::Forgotten(_) => {
@@ -575,17 +583,17 @@ impl World {
                 self.close_by(To::Control, link, why);
             }
             ControlEvent::OpenEventLane(_) | ControlEvent::Labelled(_) => {}
-            ControlEvent::TaskStarted { task, .. } => control.lives.starts(task),
-            ControlEvent::TaskEnded { task, end, .. } => control.lives.ends(&task, &end),
-            ControlEvent::Want { from, wanted } => self.say(&from, name, wanted),
+            ControlEvent::TaskStarted { task, .. } => control.lifecycles.record_start(task),
+            ControlEvent::TaskEnded { task, end, .. } => control.lifecycles.record_end(&task, &end),
+            ControlEvent::Want { from, wanted } => self.send_peer_message(&from, name, wanted),
             ControlEvent::Offer { to, mut offer, states_of } => {
                 let history = &self.history;
                 offer
                     .states
                     .extend(states_of.into_iter().filter_map(|task| history.state(offer.generation, task)));
-                self.say(&to, name, offer);
+                self.send_peer_message(&to, name, offer);
             }
-            ControlEvent::Decline { to, declined } => self.say(&to, name, declined),
+            ControlEvent::Decline { to, declined } => self.send_peer_message(&to, name, declined),
         }
     }
 }

@@ -53,7 +53,7 @@ pub(crate) struct Cluster {
     in_flight: BTreeMap<(Instant, u64), Message>,
     cut: BTreeSet<(NodeId, NodeId)>,
     /// The suspended nodes, each with the messages that have arrived for it.
-    asleep: BTreeMap<NodeId, Vec<Message>>,
+    suspended: BTreeMap<NodeId, Vec<Message>>,
     random: u64,
     sent: u64,
     captured: Option<Rc<RefCell<Vec<Vec<u8>>>>>,
@@ -77,7 +77,7 @@ impl Cluster {
             due: BTreeSet::new(),
             in_flight: BTreeMap::new(),
             cut: BTreeSet::new(),
-            asleep: BTreeMap::new(),
+            suspended: BTreeMap::new(),
             random: seed,
             sent: 0,
             captured: None,
@@ -161,17 +161,17 @@ impl Cluster {
     }
 
     /// Suspends a node: it gets no timeouts or messages until it is woken.
-    pub(crate) fn put_to_sleep(&mut self, name: &str) {
+    pub(crate) fn suspend(&mut self, name: &str) {
         self.set_deadline(&id(name), None);
-        self.asleep.insert(id(name), Vec::new());
+        self.suspended.insert(id(name), Vec::new());
     }
 
     /// Resumes a suspended node. Its overdue timers fire first, and it then receives the first `kept`
     /// messages that arrived in the meantime.
     pub(crate) fn wake(&mut self, name: &str, kept: usize) {
-        let unread = self.asleep.remove(&id(name)).expect("the node is not suspended");
+        let unread = self.suspended.remove(&id(name)).expect("the node is not suspended");
         self.with(name, |core, now| core.handle_timeout(now));
-        unread.iter().take(kept).for_each(|message| self.hand_over(message));
+        unread.iter().take(kept).for_each(|message| self.receive(message));
     }
 
     /// Partitions the network between `left` and `right`, and notifies both ends of each link that is cut.
@@ -255,8 +255,8 @@ impl Cluster {
             if self.now >= end {
                 return None;
             }
-            let look_at = end.min(self.now + Duration::from_millis(5));
-            while self.step(look_at) {}
+            let check_at = end.min(self.now + Duration::from_millis(5));
+            while self.step(check_at) {}
         }
         Some(self.now - begin)
     }
@@ -268,7 +268,7 @@ impl Cluster {
     }
 
     fn link_ids(&mut self, a: &NodeId, b: &NodeId) {
-        if self.asleep.contains_key(a) || self.asleep.contains_key(b) {
+        if self.suspended.contains_key(a) || self.suspended.contains_key(b) {
             return;
         }
         for (here, there) in [(a, b), (b, a)] {
@@ -306,13 +306,13 @@ impl Cluster {
 
     fn deliver(&mut self) {
         let Some((_, message)) = self.in_flight.pop_first() else { return };
-        match self.asleep.get_mut(&message.to) {
+        match self.suspended.get_mut(&message.to) {
             Some(unread) => unread.push(message),
-            None => self.hand_over(&message),
+            None => self.receive(&message),
         }
     }
 
-    fn hand_over(&mut self, message: &Message) {
+    fn receive(&mut self, message: &Message) {
         let Some(core) = self.nodes.get_mut(&message.to) else { return };
         match message.channel {
             // A correct node's message may be stale, but is never malformed.
@@ -343,7 +343,7 @@ impl Cluster {
     }
 
     fn set_deadline(&mut self, node: &NodeId, at: Option<Instant>) {
-        let at = at.filter(|_| !self.asleep.contains_key(node));
+        let at = at.filter(|_| !self.suspended.contains_key(node));
         let before = match at {
             Some(at) => self.deadlines.insert(node.clone(), at),
             None => self.deadlines.remove(node),

@@ -32,7 +32,7 @@ pub(crate) struct Node {
 }
 
 /// A message in flight: its arrival time, serial number, sender, recipient and bytes.
-type Flight = (Duration, u64, NodeId, NodeId, Bytes);
+type InFlight = (Duration, u64, NodeId, NodeId, Bytes);
 
 pub(crate) struct Cluster {
     pub(crate) config: MetadataConfig,
@@ -46,7 +46,7 @@ pub(crate) struct Cluster {
     pub(crate) refused: Vec<String>,
     begin: Instant,
     elapsed: Duration,
-    flights: BTreeSet<Flight>,
+    in_flight: BTreeSet<InFlight>,
     random: u64,
     serial: u64,
 }
@@ -74,13 +74,13 @@ pub(crate) fn config() -> MetadataConfig {
 pub(crate) struct Seen {
     pub(crate) key: Key,
     pub(crate) value: Bytes,
-    pub(crate) stamp: Stamp,
+    pub(crate) timestamp: Stamp,
     pub(crate) order: Order,
 }
 
 fn seen(entry: &Entry<'_>) -> Seen {
-    let (key, value, stamp) = (entry.key.clone(), entry.value.clone(), entry.stamp.clone());
-    Seen { key, value, stamp, order: entry.order }
+    let (key, value, timestamp) = (entry.key.clone(), entry.value.clone(), entry.stamp.clone());
+    Seen { key, value, timestamp, order: entry.order }
 }
 
 impl Cluster {
@@ -101,7 +101,7 @@ impl Cluster {
             refused: Vec::new(),
             begin,
             elapsed: Duration::ZERO,
-            flights: BTreeSet::new(),
+            in_flight: BTreeSet::new(),
             random: seed,
             serial: 0,
         }
@@ -138,7 +138,7 @@ impl Cluster {
 
     pub(crate) fn start_all(&mut self, names: &[&str]) {
         names.iter().for_each(|name| self.start(name, 1, 0));
-        self.tell();
+        self.notify();
     }
 
     /// Sets a node's wall clock `skew_ms` ahead of the true time.
@@ -164,13 +164,13 @@ impl Cluster {
     /// Stops a node abruptly, and leaves it in the roster.
     pub(crate) fn kill(&mut self, name: &str) {
         self.nodes.remove(&id(name));
-        self.tell();
+        self.notify();
     }
 
     /// Partitions the network by `side_of`, and closes the links between different sides.
     pub(crate) fn split(&mut self, side_of: impl Fn(&NodeId) -> u8) {
         self.nodes.iter_mut().for_each(|(id, node)| node.side = side_of(id));
-        self.tell();
+        self.notify();
     }
 
     fn linked(&self, a: &NodeId, b: &NodeId) -> bool {
@@ -178,7 +178,7 @@ impl Cluster {
     }
 
     /// Gives every node the roster, the live nodes on its side, and its links.
-    pub(crate) fn tell(&mut self) {
+    pub(crate) fn notify(&mut self) {
         let known: Vec<Boot> = self
             .roster
             .iter()
@@ -225,13 +225,19 @@ impl Cluster {
             self.largest_message = self.largest_message.max(bytes.len());
             self.bytes_sent += bytes.len() as u64;
             self.messages_sent += 1;
-            let copies = 1 + usize::from(self.random(100) < self.faults.repeat_percent);
-            for _ in 0..copies {
+            let deliveries = 1 + usize::from(self.random(100) < self.faults.repeat_percent);
+            for _ in 0..deliveries {
                 if self.random(100) >= self.faults.loss_percent {
                     let latency = Duration::from_millis(1 + self.random(self.faults.latency_ms_max));
                     self.serial += 1;
                     let at = self.elapsed + latency;
-                    self.flights.insert((at, self.serial, from.clone(), transmit.to.clone(), bytes.clone()));
+                    self.in_flight.insert((
+                        at,
+                        self.serial,
+                        from.clone(),
+                        transmit.to.clone(),
+                        bytes.clone(),
+                    ));
                 }
             }
         }
@@ -260,13 +266,13 @@ impl Cluster {
     fn step(&mut self, end: Duration) -> bool {
         let timer = self.nodes.values().filter_map(|node| node.core.poll_timeout()).min();
         let timer = timer.map(|at| at.saturating_duration_since(self.begin));
-        let flight = self.flights.first().map(|flight| flight.0);
+        let flight = self.in_flight.first().map(|flight| flight.0);
         let Some(at) = timer.into_iter().chain(flight).min().filter(|at| *at <= end) else { return false };
         self.elapsed = self.elapsed.max(at);
         let now = self.now();
         let mut touched = Vec::new();
         if flight == Some(at) {
-            let (_, _, from, to, bytes) = self.flights.pop_first().unwrap();
+            let (_, _, from, to, bytes) = self.in_flight.pop_first().unwrap();
             if self.linked(&from, &to) {
                 self.deliver(&from, &to, &bytes);
                 touched.push(to);

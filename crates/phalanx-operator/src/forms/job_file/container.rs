@@ -2,40 +2,40 @@
 
 use phalanx_drivers::docker::{Limits, Run};
 
+use super::container_options::{MountWord, PortWord, PullWord};
 use super::section::Section;
-use super::words::{MountWord, PortWord, PullWord};
-use super::written::{Lines, size};
+use super::writer::{Lines, size};
 use crate::forms::Size;
 
 /// Reads the `[docker]` table. Any exit code other than 0 counts as a failure, and output does not produce
 /// events.
 pub(super) fn run(section: &mut Section) -> Run {
     let image: Option<String> = section.one("image");
-    if image.is_none() && !section.is_told("image") {
-        section.wrong("image", "missing: name an image that the workers' configuration allows");
+    if image.is_none() && !section.has_error("image") {
+        section.add_error("image", "missing: name an image that the workers' configuration allows");
     }
     let mut run =
         Run::new(image.unwrap_or_default()).limits(limits(section)).must_succeed().without_output_events();
-    run.pull = section.one::<PullWord>("pull").map_or(run.pull, |word| word.0);
-    run.entrypoint = words(section, "entrypoint");
-    run.command = words(section, "command");
+    run.pull = section.one::<PullWord>("pull").map_or(run.pull, |parsed| parsed.0);
+    run.entrypoint = arguments(section, "entrypoint");
+    run.command = arguments(section, "command");
     run.environment.extend(section.named::<String>("environment"));
     run.folder = section.one("folder");
     run.user = section.one("user");
     run.network = section.one("network").unwrap_or(run.network);
-    run.ports = section.all::<PortWord>("ports").into_iter().map(|word| word.0).collect();
-    run.mounts = section.all::<MountWord>("mounts").into_iter().map(|word| word.0).collect();
-    let mut is = |key| section.one(key).unwrap_or(false);
-    run.read_only = is("read-only");
-    run.init = is("init");
-    run.privileged = is("privileged");
+    run.ports = section.all::<PortWord>("ports").into_iter().map(|parsed| parsed.0).collect();
+    run.mounts = section.all::<MountWord>("mounts").into_iter().map(|parsed| parsed.0).collect();
+    let mut flag = |key| section.one(key).unwrap_or(false);
+    run.read_only = flag("read-only");
+    run.init = flag("init");
+    run.privileged = flag("privileged");
     run
 }
 
 /// Reads a list of arguments. Returns `None` if it is empty, so that the image's default applies.
-fn words(section: &mut Section, key: &'static str) -> Option<Vec<String>> {
-    let words = section.all::<String>(key);
-    (!words.is_empty()).then_some(words)
+fn arguments(section: &mut Section, key: &'static str) -> Option<Vec<String>> {
+    let arguments = section.all::<String>(key);
+    (!arguments.is_empty()).then_some(arguments)
 }
 
 fn limits(section: &mut Section) -> Limits {
@@ -48,9 +48,9 @@ fn limits(section: &mut Section) -> Limits {
 
 /// Writes the keys of the `[docker]` table.
 pub(super) fn write(lines: &mut Lines, run: &Run) {
-    let usual = Run::new("");
+    let defaults = Run::new("");
     lines.text("image", &run.image);
-    if run.pull != usual.pull {
+    if run.pull != defaults.pull {
         lines.text("pull", PullWord(run.pull));
     }
     lines.texts("entrypoint", run.entrypoint.iter().flatten());
@@ -60,14 +60,14 @@ pub(super) fn write(lines: &mut Lines, run: &Run) {
             lines.text(key, value);
         }
     }
-    if run.network != usual.network {
+    if run.network != defaults.network {
         lines.text("network", &run.network);
     }
     lines.texts("ports", run.ports.iter().copied().map(PortWord));
     lines.texts("mounts", run.mounts.iter().cloned().map(MountWord));
-    lines.is("read-only", run.read_only);
-    lines.is("init", run.init);
-    lines.is("privileged", run.privileged);
+    lines.flag("read-only", run.read_only);
+    lines.flag("init", run.init);
+    lines.flag("privileged", run.privileged);
     if let Some(bytes) = run.limits.memory_bytes {
         lines.text("memory", size(bytes));
     }

@@ -12,7 +12,7 @@ use super::section::Section;
 
 /// Reads the `[health]` table, if there is one.
 pub(super) fn health(section: &mut Section) -> Option<HealthCheck> {
-    section.inside("health", read).flatten()
+    section.subtable("health", read).flatten()
 }
 
 fn read(section: &mut Section) -> Option<HealthCheck> {
@@ -20,31 +20,31 @@ fn read(section: &mut Section) -> Option<HealthCheck> {
     if let [line] = command.as_slice()
         && line.contains(' ')
     {
-        section.wrong(
+        section.add_error(
             "command",
             "the command is not run by a shell: write a list, such as [\"curl\", \"-f\", \
              \"http://localhost/\"]",
         );
     }
     let port = section.one("port").map(Probe::Port);
-    let http = section.one::<Place>("http").map(|Place(port, path)| Probe::Http { port, path });
+    let http = section.one::<HttpTarget>("http").map(|HttpTarget(port, path)| Probe::Http { port, path });
     let command = (!command.is_empty()).then_some(Probe::Command(command));
     let mut probes = [command, port, http].into_iter().flatten();
     let (probe, others) = (probes.next(), probes.next());
-    let is_told = ["command", "port", "http"].into_iter().any(|key| section.is_told(key));
-    if (probe.is_none() || others.is_some()) && !is_told {
-        section.wrong("command", "give exactly one of command, port and http");
+    let has_error = ["command", "port", "http"].into_iter().any(|key| section.has_error(key));
+    if (probe.is_none() || others.is_some()) && !has_error {
+        section.add_error("command", "give exactly one of command, port and http");
     }
-    let usual = HealthCheck::new(Probe::Port(1));
+    let defaults = HealthCheck::new(Probe::Port(1));
     let (every, timeout) =
-        (duration(section, "every", usual.every), duration(section, "timeout", usual.timeout));
-    let failures_max = section.one("failures-max").unwrap_or(usual.failures_max);
-    let start_period = duration(section, "start-period", usual.start_period);
+        (duration(section, "every", defaults.every), duration(section, "timeout", defaults.timeout));
+    let failures_max = section.one("failures-max").unwrap_or(defaults.failures_max);
+    let start_period = duration(section, "start-period", defaults.start_period);
     let mut check = HealthCheck::new(probe?);
     (check.every, check.timeout, check.failures_max, check.start_period) =
         (every, timeout, failures_max, start_period);
     if let Err(error) = check.check() {
-        section.wrong(key_of(&check, &error), error);
+        section.add_error(key_of(&check, &error), error);
     }
     Some(check)
 }
@@ -61,9 +61,9 @@ fn key_of(check: &HealthCheck, error: &HealthError) -> &'static str {
 }
 
 /// The port and path of an HTTP check, such as `8080/health`.
-struct Place(u16, String);
+struct HttpTarget(u16, String);
 
-impl FromStr for Place {
+impl FromStr for HttpTarget {
     type Err = &'static str;
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let (port, path) = text.split_at(text.find('/').unwrap_or(text.len()));

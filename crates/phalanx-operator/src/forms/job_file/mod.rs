@@ -2,31 +2,31 @@
 
 #[cfg(feature = "docker")]
 mod container;
+#[cfg(feature = "docker")]
+mod container_options;
 #[cfg(any(feature = "process", feature = "docker"))]
 mod health;
 mod policies;
 #[cfg(feature = "process")]
 mod process;
 mod section;
-#[cfg(feature = "docker")]
-mod words;
 mod work;
-mod written;
+mod writer;
 
 use std::str::FromStr;
 
 use phalanx::{Count, JobName, JobSpec, Metric, Preferences, SpecError};
 use phalanx_placement::LabelPath;
 
-use super::choice::{By, Choice, Object, Percent, Preferred};
+use super::placement::{By, Choice, Object, Percent, Preferred};
+#[cfg(feature = "docker")]
+pub use container_options::{MountWord, PortWord, PullWord};
 #[cfg(any(feature = "process", feature = "docker"))]
 pub(super) use health::check_of;
 use policies::{duration, on_lost, restart, update};
 use section::Section;
-#[cfg(feature = "docker")]
-pub use words::{MountWord, PortWord, PullWord};
 use work::work;
-pub use written::{JobFile, file_of};
+pub use writer::{JobFile, file_of};
 
 /// Parses the TOML table of a job file into a job spec.
 ///
@@ -43,32 +43,32 @@ pub fn job_of(table: toml::Table) -> Result<JobSpec, Vec<String>> {
         section.missing("count", "give the number of tasks, or \"per-node\"");
     }
     let work = work(&mut section);
-    let placing = choice(&mut section);
+    let placement = choice(&mut section);
     let restart = restart(&mut section);
     let on_lost = on_lost(&mut section);
     let update = update(&mut section);
     let stop_grace = duration(&mut section, "stop-grace", JobSpec::STOP_GRACE);
     let stopped = section.one("stopped").unwrap_or(false);
-    let preferences = preferences(&mut section, &placing);
-    let mistakes = section.end();
+    let preferences = preferences(&mut section, &placement);
+    let errors = section.finish();
     let (Some(name), Some(count), Some(work), Some(preferences), true) =
-        (name, count, work, preferences, mistakes.is_empty())
+        (name, count, work, preferences, errors.is_empty())
     else {
-        return Err(mistakes);
+        return Err(errors);
     };
-    let mut requirements = placing.requirements(None).map_err(|error| vec![error.to_string()])?;
-    let told = |error: SpecError| vec![error.to_string()];
-    let usual = work(name, count).map_err(told)?;
-    if is_checked(&usual) {
+    let mut requirements = placement.requirements(None).map_err(|error| vec![error.to_string()])?;
+    let to_errors = |error: SpecError| vec![error.to_string()];
+    let base = work(name, count).map_err(to_errors)?;
+    if is_checked(&base) {
         requirements = requirements.checked().map_err(|error| vec![error.to_string()])?;
     }
-    if requirements.object().is_some() && usual.class.name != "process" {
+    if requirements.object().is_some() && base.class.name != "process" {
         return Err(vec![
             "near: only a process job can be scheduled next to an object: use [process]".to_owned(),
         ]);
     }
-    let spec = JobSpec { requirements, preferences, restart, on_lost, update, stop_grace, stopped, ..usual };
-    spec.check().map_err(told)?;
+    let spec = JobSpec { requirements, preferences, restart, on_lost, update, stop_grace, stopped, ..base };
+    spec.check().map_err(to_errors)?;
     Ok(spec)
 }
 
@@ -83,19 +83,19 @@ fn is_checked(_: &JobSpec) -> bool {
 }
 
 /// Returns the job's scheduling preferences, including those from the key `spread`.
-fn preferences(section: &mut Section, placing: &Choice) -> Option<Preferences> {
-    let mut preferences = match placing.preferences() {
+fn preferences(section: &mut Section, placement: &Choice) -> Option<Preferences> {
+    let mut preferences = match placement.preferences() {
         Ok(preferences) => preferences,
         Err(error) => {
-            section.wrong("prefer", error);
+            section.add_error("prefer", error);
             return None;
         }
     };
-    for Over { label, tasks_max } in section.all::<Over>("spread") {
+    for SpreadOption { label, tasks_max } in section.all::<SpreadOption>("spread") {
         match preferences.spread_over(label, tasks_max) {
             Ok(more) => preferences = more,
             Err(error) => {
-                section.wrong("spread", error);
+                section.add_error("spread", error);
                 return None;
             }
         }
@@ -104,21 +104,21 @@ fn preferences(section: &mut Section, placing: &Choice) -> Option<Preferences> {
 }
 
 /// A label to spread tasks over, with an optional limit of tasks per label value: `zone`, or `zone:2`.
-struct Over {
+struct SpreadOption {
     label: LabelPath,
     tasks_max: Option<u32>,
 }
 
-impl FromStr for Over {
+impl FromStr for SpreadOption {
     type Err = String;
     fn from_str(text: &str) -> Result<Self, String> {
         let (label, tasks_max) = match text.split_once(':') {
             None => (text, None),
-            Some((label, most)) => {
-                let most = most
+            Some((label, limit)) => {
+                let limit = limit
                     .parse()
                     .map_err(|_| "after the `:`, give the maximum number of tasks per label value")?;
-                (label, Some(most))
+                (label, Some(limit))
             }
         };
         Ok(Self { label: label.parse().map_err(|error| format!("{error}"))?, tasks_max })

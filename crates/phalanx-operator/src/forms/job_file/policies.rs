@@ -24,20 +24,20 @@ impl FromStr for When {
 }
 
 /// Reads a duration, or returns `default` if the key is absent or invalid.
-pub(super) fn duration(section: &mut Section, key: &'static str, instead: Duration) -> Duration {
-    section.one::<TimeSpan>(key).map_or(instead, Duration::from)
+pub(super) fn duration(section: &mut Section, key: &'static str, default: Duration) -> Duration {
+    section.one::<TimeSpan>(key).map_or(default, Duration::from)
 }
 
 pub(super) fn restart(section: &mut Section) -> RestartPolicy {
-    let usual = RestartPolicy::default();
+    let defaults = RestartPolicy::default();
     let read = |section: &mut Section| RestartPolicy {
-        when: section.one::<When>("when").map_or(usual.when, |when| when.0),
-        pause_initial: duration(section, "pause-initial", usual.pause_initial),
-        pause_max: duration(section, "pause-max", usual.pause_max),
+        when: section.one::<When>("when").map_or(defaults.when, |when| when.0),
+        pause_initial: duration(section, "pause-initial", defaults.pause_initial),
+        pause_max: duration(section, "pause-max", defaults.pause_max),
         restarts_max: section.one("restarts-max"),
-        window: duration(section, "window", usual.window),
+        window: duration(section, "window", defaults.window),
     };
-    section.inside("restart", read).unwrap_or_default()
+    section.subtable("restart", read).unwrap_or_default()
 }
 
 pub(super) fn on_lost(section: &mut Section) -> LostPolicy {
@@ -49,20 +49,20 @@ pub(super) fn on_lost(section: &mut Section) -> LostPolicy {
             (None, Some(lost_after)) => LostPolicy::Replace { lost_after },
             (None, None) => LostPolicy::Keep,
             (Some(_), Some(_)) => {
-                section.wrong("stop-after", "give either stop-after or replace-after, not both");
+                section.add_error("stop-after", "give either stop-after or replace-after, not both");
                 LostPolicy::Keep
             }
         }
     };
-    section.inside("on-lost", read).unwrap_or_default()
+    section.subtable("on-lost", read).unwrap_or_default()
 }
 
 pub(super) fn update(section: &mut Section) -> UpdatePolicy {
-    let usual = UpdatePolicy::default();
+    let defaults = UpdatePolicy::default();
     let read = |section: &mut Section| UpdatePolicy {
-        max_parallel: section.one("max-parallel").unwrap_or(usual.max_parallel),
-        healthy_after: duration(section, "healthy-after", usual.healthy_after),
-        progress_deadline: duration(section, "progress-deadline", usual.progress_deadline),
+        max_parallel: section.one("max-parallel").unwrap_or(defaults.max_parallel),
+        healthy_after: duration(section, "healthy-after", defaults.healthy_after),
+        progress_deadline: duration(section, "progress-deadline", defaults.progress_deadline),
     };
-    section.inside("update", read).unwrap_or_default()
+    section.subtable("update", read).unwrap_or_default()
 }

@@ -3,15 +3,15 @@
 use phalanx_drivers::process::{Limits, Run, WhenAgentEnds};
 
 use super::section::Section;
-use super::written::{Lines, size};
+use super::writer::{Lines, size};
 use crate::forms::Size;
 
 /// Reads the `[process]` table. Any exit code other than 0 counts as a failure. Output goes to the task's
 /// log, and does not produce events.
 pub(super) fn run(section: &mut Section) -> Run {
     let program = section.one::<String>("program").filter(|program| !program.trim().is_empty());
-    if program.is_none() && !section.is_told("program") {
-        section.wrong("program", "missing: name a program that the workers' configuration allows");
+    if program.is_none() && !section.has_error("program") {
+        section.add_error("program", "missing: name a program that the workers' configuration allows");
     }
     let mut run = Run::new(program.unwrap_or_default())
         .arguments(section.all::<String>("arguments"))
@@ -37,10 +37,10 @@ fn limits(section: &mut Section) -> Limits {
 pub(super) fn write(lines: &mut Lines, run: &Run) {
     lines.text("program", &run.program);
     lines.texts("arguments", &run.arguments);
-    if let Some(folder) = &run.folder {
-        lines.text("folder", folder);
+    if let Some(directory) = &run.folder {
+        lines.text("folder", directory);
     }
-    lines.is("keep", run.when_agent_ends == WhenAgentEnds::Keep);
+    lines.flag("keep", run.when_agent_ends == WhenAgentEnds::Keep);
     let limits = &run.limits;
     if let Some(bytes) = limits.memory_bytes {
         lines.text("memory", size(bytes));

@@ -13,39 +13,39 @@ pub(super) struct Section {
     /// The prefix of the table's keys in errors: empty at the top level, otherwise the table's name and a
     /// dot.
     prefix: String,
-    left: Table,
+    unread: Table,
     known: Vec<&'static str>,
-    mistakes: Vec<String>,
+    errors: Vec<String>,
 }
 
 impl Section {
     /// Creates the reader for the top level of a file.
     pub(super) fn new(table: Table) -> Self {
-        Self { prefix: String::new(), left: table, known: Vec::new(), mistakes: Vec::new() }
+        Self { prefix: String::new(), unread: table, known: Vec::new(), errors: Vec::new() }
     }
 
     /// Records an error for a key.
-    pub(super) fn wrong(&mut self, key: &str, words: impl Display) {
-        self.mistakes.push(format!("{}{key}: {words}", self.prefix));
+    pub(super) fn add_error(&mut self, key: &str, message: impl Display) {
+        self.errors.push(format!("{}{key}: {message}", self.prefix));
     }
 
     /// Returns whether an error has already been recorded for a key.
-    pub(super) fn is_told(&self, key: &str) -> bool {
-        let begin = format!("{}{key}: ", self.prefix);
-        self.mistakes.iter().any(|mistake| mistake.starts_with(&begin))
+    pub(super) fn has_error(&self, key: &str) -> bool {
+        let key_prefix = format!("{}{key}: ", self.prefix);
+        self.errors.iter().any(|error| error.starts_with(&key_prefix))
     }
 
     /// Records that a required key is missing, unless the key already has an error.
-    pub(super) fn missing(&mut self, key: &str, words: &str) {
-        if !self.is_told(key) {
-            self.wrong(key, format!("missing: {words}"));
+    pub(super) fn missing(&mut self, key: &str, message: &str) {
+        if !self.has_error(key) {
+            self.add_error(key, format!("missing: {message}"));
         }
     }
 
     /// Removes and returns the raw value of a key, and marks the key as known.
     pub(super) fn take(&mut self, key: &'static str) -> Option<Value> {
         self.known.push(key);
-        self.left.remove(key)
+        self.unread.remove(key)
     }
 
     /// Parses the string, integer or boolean value of a key as `T`. Returns `None` if the key is absent or
@@ -60,9 +60,9 @@ impl Section {
         let text = match value {
             Value::String(text) => text.clone(),
             Value::Integer(number) => number.to_string(),
-            Value::Boolean(truth) => truth.to_string(),
+            Value::Boolean(flag) => flag.to_string(),
             other => {
-                self.wrong(
+                self.add_error(
                     key,
                     format!(
                         "expected a string, an integer or a boolean, but found a value of type {}",
@@ -75,7 +75,7 @@ impl Section {
         match value_of(&text) {
             Ok(value) => Some(value),
             Err(error) => {
-                self.wrong(key, format!("{text:?}: {error}"));
+                self.add_error(key, format!("{text:?}: {error}"));
                 None
             }
         }
@@ -109,35 +109,39 @@ impl Section {
                 table.into_iter().filter_map(read).collect()
             }
             Some(_) => {
-                self.wrong(key, "use a table of names and values");
+                self.add_error(key, "use a table of names and values");
                 Vec::new()
             }
         }
     }
 
     /// Reads a nested table with `read`. Returns `None` if the key is absent, or is not a table.
-    pub(super) fn inside<T>(&mut self, key: &'static str, read: impl FnOnce(&mut Section) -> T) -> Option<T> {
+    pub(super) fn subtable<T>(
+        &mut self,
+        key: &'static str,
+        read: impl FnOnce(&mut Section) -> T,
+    ) -> Option<T> {
         match self.take(key)? {
             Value::Table(table) => {
                 let mut inner = Self { prefix: format!("{}{key}.", self.prefix), ..Self::new(table) };
                 let value = read(&mut inner);
-                self.mistakes.append(&mut inner.end());
+                self.errors.append(&mut inner.finish());
                 Some(value)
             }
             _ => {
-                self.wrong(key, format!("use a table [{}{key}]", self.prefix));
+                self.add_error(key, format!("use a table [{}{key}]", self.prefix));
                 None
             }
         }
     }
 
     /// Returns all recorded errors, plus one for each key that was never read.
-    pub(super) fn end(mut self) -> Vec<String> {
-        let left: Vec<String> = self.left.keys().cloned().collect();
-        for key in left {
+    pub(super) fn finish(mut self) -> Vec<String> {
+        let unread: Vec<String> = self.unread.keys().cloned().collect();
+        for key in unread {
             let nearest = nearest(&key, self.known.iter().copied()).unwrap_or_default();
-            self.wrong(&key, format!("unknown key: did you mean {nearest:?}?"));
+            self.add_error(&key, format!("unknown key: did you mean {nearest:?}?"));
         }
-        self.mistakes
+        self.errors
     }
 }

@@ -11,7 +11,7 @@ use phalanx_drivers::docker::Docker;
 use phalanx_drivers::process::Process;
 
 use super::section::Section;
-use super::written::Lines;
+use super::writer::Lines;
 use crate::forms::TimeSpan;
 
 /// A constructor for a job spec that has the file's task definition and default policies.
@@ -25,16 +25,19 @@ pub(super) fn work(section: &mut Section) -> Option<Work> {
     let health = ();
     let timeout = section.one::<TimeSpan>("timeout").map(Duration::from);
     if timeout.is_some_and(|timeout| timeout < Duration::from_millis(1)) {
-        section.wrong("timeout", "use at least 1ms, or remove the key to let tasks run without a time limit");
+        section.add_error(
+            "timeout",
+            "use at least 1ms, or remove the key to let tasks run without a time limit",
+        );
     }
     match (process(section, &health, timeout), docker(section, &health, timeout)) {
         (Some(work), None) | (None, Some(work)) => Some(work),
         (Some(_), Some(_)) => {
-            section.wrong("docker", "give either [docker] or [process], not both");
+            section.add_error("docker", "give either [docker] or [process], not both");
             None
         }
         (None, None) => {
-            if !section.is_told("docker") {
+            if !section.has_error("docker") {
                 section
                     .missing("process", "add a [process] or [docker] table that defines what each task runs");
             }
@@ -50,7 +53,7 @@ type Health = ();
 
 #[cfg(feature = "process")]
 fn process(section: &mut Section, health: &Health, timeout: Option<Duration>) -> Option<Work> {
-    let run = section.inside("process", super::process::run)?;
+    let run = section.subtable("process", super::process::run)?;
     let run = timeout.into_iter().fold(run, phalanx_drivers::process::Run::timeout);
     let run = health.iter().fold(run, phalanx_drivers::process::Run::health_check);
     Some(Box::new(move |name, count| Jobs::spec::<Process>(name, &run, count)))
@@ -63,10 +66,10 @@ fn process(section: &mut Section, _: &Health, _: Option<Duration>) -> Option<Wor
 
 #[cfg(feature = "docker")]
 fn docker(section: &mut Section, health: &Health, timeout: Option<Duration>) -> Option<Work> {
-    let run = section.inside("docker", super::container::run)?;
+    let run = section.subtable("docker", super::container::run)?;
     let run = timeout.into_iter().fold(run, phalanx_drivers::docker::Run::timeout);
     let checked = health.iter().try_fold(run, phalanx_drivers::docker::Run::health_check);
-    let run = checked.inspect_err(|error| section.wrong("health", error)).ok()?;
+    let run = checked.inspect_err(|error| section.add_error("health", error)).ok()?;
     let run = phalanx_drivers::docker::Work::Run(Box::new(run));
     Some(Box::new(move |name, count| Jobs::spec::<Docker>(name, &run, count)))
 }
@@ -122,16 +125,16 @@ fn write_health(lines: &mut Lines, spec: &JobSpec) {
     use phalanx_drivers::health::{HealthCheck, Probe};
 
     let Some(check) = super::health::check_of(spec) else { return };
-    let usual = HealthCheck::new(Probe::Port(1));
+    let defaults = HealthCheck::new(Probe::Port(1));
     let lines = lines.table("health");
     match &check.probe {
-        Probe::Command(words) => lines.texts("command", words),
+        Probe::Command(arguments) => lines.texts("command", arguments),
         Probe::Port(port) => lines.number("port", Some(*port)),
         Probe::Http { port, path } => lines.text("http", format!("{port}{path}")),
         _ => {}
     }
-    lines.own_time("every", check.every, usual.every);
-    lines.own_time("timeout", check.timeout, usual.timeout);
-    lines.number("failures-max", (check.failures_max != usual.failures_max).then_some(check.failures_max));
-    lines.own_time("start-period", check.start_period, usual.start_period);
+    lines.time_unless_default("every", check.every, defaults.every);
+    lines.time_unless_default("timeout", check.timeout, defaults.timeout);
+    lines.number("failures-max", (check.failures_max != defaults.failures_max).then_some(check.failures_max));
+    lines.time_unless_default("start-period", check.start_period, defaults.start_period);
 }

@@ -36,12 +36,16 @@ pub(super) enum Obstacle {
 
 impl Clearance {
     /// Queries the worker's tasks and replicas. Fails if the worker does not respond.
-    pub(super) async fn of(client: &Client, calls: &Calls, worker: &WorkerHandle) -> Result<Self, Trouble> {
+    pub(super) async fn query(
+        client: &Client,
+        calls: &Calls,
+        worker: &WorkerHandle,
+    ) -> Result<Self, Trouble> {
         let info = worker.info().await?;
         let (per_node, work): (Vec<_>, Vec<_>) =
             worker.tasks().await?.into_iter().partition(|task| is_per_node(worker.id(), task));
         let obstacle = match work.len() {
-            0 => Obstacle::of_data(client, calls, worker, &info).await,
+            0 => Obstacle::from_replicas(client, calls, worker, &info).await,
             tasks => Some(Obstacle::Tasks(tasks)),
         };
         Ok(Self { info, work, per_node, obstacle })
@@ -49,23 +53,23 @@ impl Clearance {
 }
 
 impl Obstacle {
-    pub(super) async fn of_data(
+    pub(super) async fn from_replicas(
         client: &Client,
         calls: &Calls,
         worker: &WorkerHandle,
         info: &NodeInfo,
     ) -> Option<Self> {
-        match Replicas::of(client, calls, worker, info).await {
+        match Replicas::query(client, calls, worker, info).await {
             Ok(replicas) if replicas.is_empty() => None,
             Ok(replicas) => Some(Self::Replicas(replicas)),
             Err(error) => Some(Self::Unknown(error)),
         }
     }
 
-    pub(super) fn form(&self) -> serde_json::Value {
+    pub(super) fn to_json(&self) -> serde_json::Value {
         match self {
             Self::Tasks(tasks) => serde_json::json!({"tasks": tasks}),
-            Self::Replicas(replicas) => replicas.form(),
+            Self::Replicas(replicas) => replicas.to_json(),
             Self::Unknown(error) => serde_json::json!({"unknown": error.message}),
         }
     }

@@ -1,10 +1,10 @@
 //! Draining and stopping a worker, with progress reports and a final summary of its tasks.
 
-mod account;
 mod clearance;
 mod progress;
+mod remaining_tasks;
 mod replicas;
-mod staying;
+mod summary;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,20 +16,20 @@ use phalanx::{
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-pub use account::Account;
 pub use clearance::is_per_node;
 use clearance::{Clearance, Obstacle};
 pub use phalanx_jobs::DrainKind;
 pub use progress::{blocking, form, words};
+pub use remaining_tasks::explain;
 use replicas::Replicas;
 pub use replicas::stores_replicas;
-pub use staying::explain;
+pub use summary::Account;
 
 use super::{Ending, Trouble};
 use crate::{Calls, Client};
 
 /// The interval between polls of a worker's progress.
-const PAUSE: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long to wait beyond the tasks' grace period for the worker to report that they have ended.
 const MARGIN: Duration = Duration::from_secs(10);
@@ -38,7 +38,7 @@ const MARGIN: Duration = Duration::from_secs(10);
 const DATA_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a request is retried while links and owners change.
-const PATIENCE: Duration = Duration::from_secs(30);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A receiver of progress reports while a worker drains or stops.
 pub trait Listener {
@@ -46,7 +46,7 @@ pub trait Listener {
     ///
     /// # Errors
     /// Fails if the report cannot be delivered, which ends the operation.
-    fn hear(&mut self, form: &Value, words: &[String], is_last: bool) -> Result<(), Trouble>;
+    fn hear(&mut self, view: &Value, lines: &[String], is_last: bool) -> Result<(), Trouble>;
 }
 
 /// A controller that drains or stops one worker, and reports the progress to a [`Listener`].
@@ -66,17 +66,17 @@ impl<L: Listener> Leaving<L> {
     /// # Errors
     /// Fails if the worker does not respond.
     pub async fn new(client: Client, node: &NodeId, listener: L) -> Result<Self, Trouble> {
-        let options = CallOptions { idempotent: true, patience: PATIENCE, ..CallOptions::default() };
+        let options = CallOptions { idempotent: true, patience: RETRY_TIMEOUT, ..CallOptions::default() };
         let calls = client.calls().await?;
         let worker = calls.worker(node).with(options);
         let mut watch =
             Self { client, calls, worker, listener, kind: DrainKind::UntilRestart, seen: BTreeMap::new() };
-        watch.look().await?;
+        watch.record_tasks().await?;
         Ok(watch)
     }
 
     /// Adds the worker's running tasks to `seen`.
-    async fn look(&mut self) -> Result<(), Trouble> {
+    async fn record_tasks(&mut self) -> Result<(), Trouble> {
         let tasks = self.worker.tasks().await?;
         self.seen.extend(tasks.into_iter().map(|task| (task.task, task.instance)));
         Ok(())
@@ -97,7 +97,7 @@ impl<L: Listener> Leaving<L> {
         let mut clearance = self.wait_for_clearance(Instant::now() + deadline).await?;
         let grace_max = force.filter(|_| clearance.obstacle.is_some()).unwrap_or(Duration::MAX);
         if let Some(grace) = force.filter(|_| !clearance.work.is_empty()) {
-            self.look().await?;
+            self.record_tasks().await?;
             if clearance.per_node.is_empty() {
                 self.stop_and_wait(grace).await?;
                 clearance = self.clearance().await?;
@@ -109,14 +109,14 @@ impl<L: Listener> Leaving<L> {
         if clearance.obstacle.is_none() || force.is_some() {
             self.stop_per_node(&clearance.per_node, grace_max).await?;
             self.stop_and_wait(Duration::ZERO).await?;
-            self.account().await?;
+            self.report_summary().await?;
         }
         let (node, time) = (self.worker.id().clone(), humantime::format_duration(deadline));
         let message = match clearance.obstacle {
             None => return Ok(()),
             Some(Obstacle::Tasks(_)) => {
                 let progress = self.worker.stop_progress().await?;
-                self.tell_staying(&progress).await?;
+                self.report_remaining(&progress).await?;
                 let left = blocking(&node, &progress);
                 format!(
                     "{node} accepts no new tasks, but after {time}, {left}; wait for them, or drain it \
@@ -148,7 +148,7 @@ impl<L: Listener> Leaving<L> {
     /// # Errors
     /// Returns a [`Trouble`] if a request fails or tasks keep running.
     pub async fn stop_gracefully(&mut self, default_grace: Duration) -> Result<(), Trouble> {
-        self.look().await?;
+        self.record_tasks().await?;
         let longest = self.worker.stop_tasks_gracefully(default_grace).await?;
         self.wait_until_stopped(longest).await?;
         self.report_stop().await
@@ -156,11 +156,12 @@ impl<L: Listener> Leaving<L> {
 
     async fn report_stop(&mut self) -> Result<(), Trouble> {
         let (info, node) = (self.worker.info().await?, self.worker.id());
-        if let Some(obstacle) = Obstacle::of_data(&self.client, &self.calls, &self.worker, &info).await {
+        if let Some(obstacle) = Obstacle::from_replicas(&self.client, &self.calls, &self.worker, &info).await
+        {
             let warning = format!("{node}: {obstacle}: drain it before you remove its machine");
-            self.listener.hear(&obstacle.form(), &[warning], true)?;
+            self.listener.hear(&obstacle.to_json(), &[warning], true)?;
         }
-        self.account().await
+        self.report_summary().await
     }
 
     /// Checks that the worker is still drained and may be removed.
@@ -178,7 +179,7 @@ impl<L: Listener> Leaving<L> {
     }
 
     async fn clearance(&mut self) -> Result<Clearance, Trouble> {
-        Clearance::of(&self.client, &self.calls, &self.worker).await
+        Clearance::query(&self.client, &self.calls, &self.worker).await
     }
 
     async fn begin_drain(&mut self) -> Result<(), Trouble> {
@@ -215,26 +216,26 @@ impl<L: Listener> Leaving<L> {
             }
             if !waits_for_data {
                 let progress = self.worker.stop_progress().await?;
-                self.tell(&progress)?;
+                self.report_progress(&progress)?;
             }
             waits_for_data = clearance.work.is_empty();
             match &clearance.obstacle {
                 None if reported.is_some() => {
                     let none = Replicas::default();
-                    self.listener.hear(&none.form(), &[format!("{node}: {none}")], true)?;
+                    self.listener.hear(&none.to_json(), &[format!("{node}: {none}")], true)?;
                 }
                 None | Some(Obstacle::Tasks(_)) => {}
                 Some(obstacle) => {
                     let line = format!("{node}: {obstacle}");
                     if reported.replace(line.clone()).as_ref() != Some(&line) {
-                        self.listener.hear(&obstacle.form(), &[line], false)?;
+                        self.listener.hear(&obstacle.to_json(), &[line], false)?;
                     }
                 }
             }
             if clearance.obstacle.is_none() || Instant::now() >= deadline {
                 return Ok(clearance);
             }
-            let interval = if waits_for_data { DATA_INTERVAL } else { PAUSE };
+            let interval = if waits_for_data { DATA_INTERVAL } else { POLL_INTERVAL };
             sleep(interval.min(deadline - Instant::now())).await;
         }
     }
@@ -245,7 +246,7 @@ impl<L: Listener> Leaving<L> {
             return Ok(());
         }
         let instances = tasks.iter().filter_map(|task| task.instance.as_ref());
-        let jobs = staying::jobs_of(&mut self.client.another().await?, instances).await?;
+        let jobs = remaining_tasks::jobs_of(&mut self.client.another().await?, instances).await?;
         let grace = |task: &TaskInfo| {
             let name: JobName = task.instance.as_ref()?.job().parse().ok()?;
             Some(jobs.get(&name)?.spec.stop_grace)
@@ -267,20 +268,20 @@ impl<L: Listener> Leaving<L> {
         let deadline = Instant::now() + tasks.values().max().copied().unwrap_or_default() + MARGIN;
         loop {
             let progress = self.worker.stop_progress().await?;
-            self.tell(&progress)?;
+            self.report_progress(&progress)?;
             if !self.worker.tasks().await?.iter().any(|task| tasks.contains_key(&task.task)) {
                 return Ok(());
             }
             if Instant::now() >= deadline {
                 return Err(Trouble::failed(words(self.worker.id(), &progress)));
             }
-            sleep(PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     async fn stop_and_wait(&mut self, grace: Duration) -> Result<(), Trouble> {
         // Include tasks that have started since the last poll.
-        self.look().await?;
+        self.record_tasks().await?;
         self.worker.stop_tasks(grace).await?;
         self.wait_until_stopped(grace).await
     }
@@ -289,38 +290,38 @@ impl<L: Listener> Leaving<L> {
         let deadline = Instant::now() + grace + MARGIN;
         loop {
             let progress = self.worker.stop_progress().await?;
-            self.tell(&progress)?;
+            self.report_progress(&progress)?;
             if progress.status == NodeStatus::Stopped {
                 return Ok(());
             }
             if Instant::now() >= deadline {
                 return Err(Trouble::failed(words(self.worker.id(), &progress)));
             }
-            sleep(PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    fn tell(&mut self, progress: &StopProgress) -> Result<(), Trouble> {
+    fn report_progress(&mut self, progress: &StopProgress) -> Result<(), Trouble> {
         let node = self.worker.id();
         self.listener.hear(&form(node, progress), &[words(node, progress)], progress.tasks == 0)
     }
 
     /// Reports each remaining task, with the reason why it has not moved.
-    async fn tell_staying(&mut self, progress: &StopProgress) -> Result<(), Trouble> {
+    async fn report_remaining(&mut self, progress: &StopProgress) -> Result<(), Trouble> {
         let tasks = self.worker.tasks().await?;
         // Use a new connection, because a node closes one that was idle for a minute.
-        let staying = staying::explain(&mut self.client.another().await?, tasks).await?;
+        let remaining = remaining_tasks::explain(&mut self.client.another().await?, tasks).await?;
         let node = self.worker.id();
-        let mut form = form(node, progress);
-        form["staying"] = staying.iter().map(|task| task.form(node)).collect();
-        let words: Vec<String> = staying.iter().map(|task| task.words(node)).collect();
-        self.listener.hear(&form, &words, true)
+        let mut view = form(node, progress);
+        view["staying"] = remaining.iter().map(|task| task.to_json(node)).collect();
+        let lines: Vec<String> = remaining.iter().map(|task| task.describe(node)).collect();
+        self.listener.hear(&view, &lines, true)
     }
 
     /// Reports the outcome of every task that was seen.
-    async fn account(&mut self) -> Result<(), Trouble> {
+    async fn report_summary(&mut self) -> Result<(), Trouble> {
         let left: BTreeSet<TaskId> = self.worker.tasks().await?.into_iter().map(|task| task.task).collect();
-        let ended = ended(&self.worker).await?;
+        let ended = exit_statuses(&self.worker).await?;
         let seen = std::mem::take(&mut self.seen);
         let moved = match self.client.another().await {
             Ok(mut client) => moved(&mut client, self.worker.id(), &seen).await,
@@ -328,21 +329,21 @@ impl<L: Listener> Leaving<L> {
         };
         let summary = Account::new(seen.into_keys().collect(), &left, &ended).with_moved(moved);
         let node = self.worker.id();
-        let words = format!("{node} has stopped: {}", summary.words());
-        self.listener.hear(&summary.form(node), &[words], true)
+        let line = format!("{node} has stopped: {}", summary.words());
+        self.listener.hear(&summary.form(node), &[line], true)
     }
 }
 
 /// Returns the exit statuses of a worker's finished tasks.
-async fn ended(worker: &WorkerHandle) -> Result<BTreeMap<TaskId, Ending>, OperationError> {
+async fn exit_statuses(worker: &WorkerHandle) -> Result<BTreeMap<TaskId, Ending>, OperationError> {
     let tasks = worker.ended_tasks().await?.into_iter();
-    let told = |task: EndedTask| {
+    let to_status = |task: EndedTask| {
         (task.task, Ending::told(&task.class.name, task.end.state(), &task.end.to_string()))
     };
-    let mut ended: BTreeMap<TaskId, Ending> = tasks.map(told).collect();
+    let mut exit_statuses: BTreeMap<TaskId, Ending> = tasks.map(to_status).collect();
     let notes = worker.task_notes(true).await?.unwrap_or_default();
-    ended.extend(notes.into_iter().filter_map(|note| Some((note.task, note.ending?.into()))));
-    Ok(ended)
+    exit_statuses.extend(notes.into_iter().filter_map(|note| Some((note.task, note.ending?.into()))));
+    Ok(exit_statuses)
 }
 
 /// Returns the new worker of each job task that has moved off `node`. This is best effort: if the jobs cannot
@@ -352,11 +353,11 @@ async fn moved(
     node: &NodeId,
     seen: &BTreeMap<TaskId, Option<Instance>>,
 ) -> BTreeMap<TaskId, NodeId> {
-    let jobs = staying::jobs_of(client, seen.values().flatten()).await.unwrap_or_default();
+    let jobs = remaining_tasks::jobs_of(client, seen.values().flatten()).await.unwrap_or_default();
     let moved = seen.iter().filter_map(|(task, instance)| {
         let instance = instance.as_ref()?;
         let (_, details) = jobs.iter().find(|(name, _)| name.as_str() == instance.job())?;
-        let next = staying::next_of(details, instance)?;
+        let next = remaining_tasks::next_attempt(details, instance)?;
         let to = next.place.as_ref().filter(|place| next.state.is_live() && place.node != *node)?;
         Some((task.clone(), to.node.clone()))
     });

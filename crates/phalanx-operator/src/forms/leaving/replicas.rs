@@ -32,7 +32,7 @@ impl Replicas {
     ///
     /// An empty result is reliable: if a node that might know of replicas does not respond, this returns an
     /// error.
-    pub(super) async fn of(
+    pub(super) async fn query(
         client: &Client,
         calls: &Calls,
         worker: &WorkerHandle,
@@ -60,16 +60,16 @@ impl Replicas {
     async fn stored(worker: &WorkerHandle) -> Result<Self, Trouble> {
         let (mut stored, mut after) = (Self::default(), None);
         for _ in 0..PAGES_MAX {
-            let answer = worker.request::<Copies>(CopyQuestion::Report { after }).await;
-            let answer = answer.map_err(|error| Trouble::of_call(&error, ToString::to_string))?;
-            let CopyAnswer::Report { copies, .. } = answer else { break };
-            for copy in copies.iter().filter(|copy| copy.size.entries > 0) {
-                stored.0.entry(copy.of.set.clone()).or_default().push(copy.of.part);
+            let response = worker.request::<Copies>(CopyQuestion::Report { after }).await;
+            let response = response.map_err(|error| Trouble::of_call(&error, ToString::to_string))?;
+            let CopyAnswer::Report { copies: replicas, .. } = response else { break };
+            for replica in replicas.iter().filter(|replica| replica.size.entries > 0) {
+                stored.0.entry(replica.of.set.clone()).or_default().push(replica.of.part);
             }
-            if copies.len() < NAMES_MAX || !stored.is_empty() {
+            if replicas.len() < NAMES_MAX || !stored.is_empty() {
                 return Ok(stored);
             }
-            after = copies.last().map(|copy| copy.of.clone());
+            after = replicas.last().map(|replica| replica.of.clone());
         }
         Err(Trouble::failed("the worker sent an invalid replica report"))
     }
@@ -78,10 +78,10 @@ impl Replicas {
         self.0.is_empty()
     }
 
-    pub(super) fn form(&self) -> Value {
-        let parts = |parts: &Vec<Part>| parts.iter().map(|part| part.number()).collect::<Vec<u8>>();
+    pub(super) fn to_json(&self) -> Value {
+        let shards = |shards: &Vec<Part>| shards.iter().map(|shard| shard.number()).collect::<Vec<u8>>();
         let sets: BTreeMap<&str, Vec<u8>> =
-            self.0.iter().map(|(set, of)| (set.as_str(), parts(of))).collect();
+            self.0.iter().map(|(set, of)| (set.as_str(), shards(of))).collect();
         json!({"data": sets})
     }
 }
@@ -94,12 +94,12 @@ async fn check_control_nodes(client: &mut Client) -> Result<(), Trouble> {
         crate::Part::Control(control) if status.ready && control.majority => control,
         _ => return Err(Trouble::failed(format!("{name} is {}", status.explanation))),
     };
-    let silent = client.nodes().await?.silent;
+    let unreachable = client.nodes().await?.silent;
     let mut live = control
         .members
         .iter()
         .filter(|member| matches!(member.liveness, Liveness::Alive | Liveness::Suspect));
-    match live.find(|member| silent.contains(&member.node.node)) {
+    match live.find(|member| unreachable.contains(&member.node.node)) {
         Some(member) => Err(Trouble::failed(format!("control node {} does not respond", member.node.node))),
         None => Ok(()),
     }
@@ -110,12 +110,17 @@ impl std::fmt::Display for Replicas {
         if self.0.is_empty() {
             return f.write_str("no data is left");
         }
-        for (number, (set, parts)) in self.0.iter().enumerate() {
-            let named: Vec<String> = parts.iter().take(NAMED_MAX).map(Part::to_string).collect();
-            let more = if parts.len() > NAMED_MAX { ", …" } else { "" };
-            let begin = if number == 0 { "" } else { "; " };
-            let (noun, verb) = if parts.len() == 1 { ("shard", "is") } else { ("shards", "are") };
-            write!(f, "{begin}{} {noun} of {set} {verb} left ({}{more})", parts.len(), named.join(", "))?;
+        for (number, (set, shards)) in self.0.iter().enumerate() {
+            let named: Vec<String> = shards.iter().take(NAMED_MAX).map(Part::to_string).collect();
+            let more = if shards.len() > NAMED_MAX { ", …" } else { "" };
+            let separator = if number == 0 { "" } else { "; " };
+            let (noun, verb) = if shards.len() == 1 { ("shard", "is") } else { ("shards", "are") };
+            write!(
+                f,
+                "{separator}{} {noun} of {set} {verb} left ({}{more})",
+                shards.len(),
+                named.join(", ")
+            )?;
         }
         Ok(())
     }
@@ -126,10 +131,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_left_is_named() {
-        let parts: Vec<Part> = Part::all().take(12).collect();
-        let left = Replicas([("photos".parse().unwrap(), parts)].into());
+    fn remaining_shards_are_listed() {
+        let shards: Vec<Part> = Part::all().take(12).collect();
+        let left = Replicas([("photos".parse().unwrap(), shards)].into());
         assert_eq!(left.to_string(), "12 shards of photos are left (0, 1, 2, 3, 4, 5, 6, 7, 8, 9, …)");
-        assert_eq!(left.form()["data"]["photos"].as_array().unwrap().len(), 12);
+        assert_eq!(left.to_json()["data"]["photos"].as_array().unwrap().len(), 12);
     }
 }

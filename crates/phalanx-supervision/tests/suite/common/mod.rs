@@ -2,7 +2,7 @@
 //!
 //! The simulation performs each of the supervisor's actions at once, and panics if an invariant is violated.
 
-mod acting;
+mod actions;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -18,7 +18,7 @@ use phalanx_supervision::{
 
 /// How long it takes until every unanswered request has been retried. The slowest is a stop, after its grace
 /// period and repeat delay.
-const MENDED_AFTER: Duration = Duration::from_secs(60);
+const RETRIED_AFTER: Duration = Duration::from_secs(60);
 
 pub(crate) type Instance = (JobName, InstanceName);
 
@@ -28,9 +28,9 @@ pub(crate) enum Outcome {
     Runs,
     Refused,
     /// The task runs, but the response is lost.
-    RunsUnheard,
+    ResponseLost,
     /// The request is lost, so the task does not run and its outcome is unknown.
-    Vanishes,
+    RequestLost,
 }
 
 #[derive(Debug)]
@@ -60,12 +60,12 @@ pub(crate) struct World {
     /// The end that a task reports after a stop request. Workers of version 0.1.0 report success.
     pub(crate) stopped_as: EndKind,
     /// The minimum number of instances that must be running at all times.
-    pub(crate) fewest: usize,
+    pub(crate) running_min: usize,
     /// The health that all tasks report, and the number of health queries so far.
     pub(crate) health: Option<bool>,
-    pub(crate) asked: usize,
+    pub(crate) health_queries: usize,
     /// Whether the workers support health checks.
-    pub(crate) knows_checks: bool,
+    pub(crate) supports_checks: bool,
     answers_listings: bool,
     holds_records: bool,
     /// The record writes and deletions that are not durable yet.
@@ -73,7 +73,7 @@ pub(crate) struct World {
     obeys_stops: bool,
     /// The time from which the one-attempt invariant is checked. It is pushed back whenever listings or stops
     /// are switched on or off.
-    orderly_since: Instant,
+    check_from: Instant,
     pub(crate) events: Vec<JobEvent>,
     /// The number of actions other than listings, and the number of listings.
     pub(crate) actions: usize,
@@ -82,7 +82,7 @@ pub(crate) struct World {
     started: BTreeMap<Instance, Attempt>,
     ended: BTreeMap<Tag, InstanceState>,
     /// The earliest time at which each instance may restart, and the task version that this applies to.
-    pauses: BTreeMap<Instance, (Instant, u64)>,
+    backoffs: BTreeMap<Instance, (Instant, u64)>,
     tasks_made: u64,
     seed: u64,
 }
@@ -130,28 +130,28 @@ impl World {
             may_replace: true,
             outcomes: VecDeque::new(),
             stopped_as: EndKind::Killed,
-            fewest: 0,
+            running_min: 0,
             health: None,
-            asked: 0,
-            knows_checks: true,
+            health_queries: 0,
+            supports_checks: true,
             answers_listings: true,
             holds_records: false,
             held: VecDeque::new(),
             obeys_stops: true,
-            orderly_since: now,
+            check_from: now,
             events: Vec::new(),
             actions: 0,
             listings: 0,
             starts: Vec::new(),
             started: BTreeMap::new(),
             ended: BTreeMap::new(),
-            pauses: BTreeMap::new(),
+            backoffs: BTreeMap::new(),
             tasks_made: 0,
             seed: 1,
         };
         world.supervisor.handle_may_replace(now, true);
         for name in workers {
-            world.come(name);
+            world.join(name);
         }
         world.submit();
         world.advance(seconds(1));
@@ -176,7 +176,7 @@ impl World {
         self.seed += 1;
         if !self.held.is_empty() {
             // A failure whose record was not durable is forgotten, and so is its backoff.
-            self.pauses.clear();
+            self.backoffs.clear();
         }
         self.held.clear();
         self.supervisor = Supervisor::new(self.now, self.seed);
@@ -187,13 +187,13 @@ impl World {
             self.supervisor.handle_job_record(self.now, record);
         }
         let names: Vec<NodeId> = self.workers.keys().cloned().collect();
-        names.iter().for_each(|name| self.tell(name));
+        names.iter().for_each(|name| self.send_report(name));
         self.settle();
     }
 
     /// Like [`take_over`](Self::take_over), but the new supervisor has seen the worker's previous boot leave
     /// and has not seen the current one.
-    pub(crate) fn take_over_behind(&mut self, name: &str) {
+    pub(crate) fn take_over_with_stale_boot(&mut self, name: &str) {
         self.worker(name).generation -= 1;
         self.set_answers_listings(false);
         self.take_over();
@@ -212,17 +212,17 @@ impl World {
 
     /// Simulates a second supervisor that briefly has the job too. It marks the attempts as `Unknown` in
     /// their records, which the first supervisor then reads.
-    pub(crate) fn rival(&mut self) {
+    pub(crate) fn second_supervisor(&mut self) {
         if self.held.is_empty() {
-            self.rival_that_read(self.records.values().cloned().collect());
+            self.second_supervisor_with(self.records.values().cloned().collect());
         }
     }
 
     /// Like [`second_supervisor`](Self::second_supervisor), but the second supervisor starts from `records`.
-    pub(crate) fn rival_that_read(&mut self, records: Vec<InstanceRecord>) {
-        let mut rival = Supervisor::new(self.now, self.seed + 1_000);
-        rival.handle_job(self.now, self.spec.clone(), records).unwrap();
-        while let Some(action) = rival.poll_action() {
+    pub(crate) fn second_supervisor_with(&mut self, records: Vec<InstanceRecord>) {
+        let mut second = Supervisor::new(self.now, self.seed + 1_000);
+        second.handle_job(self.now, self.spec.clone(), records).unwrap();
+        while let Some(action) = second.poll_action() {
             if let Action::Record(record) = action {
                 let name = (record.job.clone(), record.instance.clone());
                 self.records.insert(name, *record);
@@ -235,7 +235,7 @@ impl World {
 
     // Workers.
 
-    pub(crate) fn come(&mut self, name: &str) {
+    pub(crate) fn join(&mut self, name: &str) {
         let worker = Worker {
             generation: 1,
             is_connected: true,
@@ -255,13 +255,13 @@ impl World {
 
     /// Reports a worker's state to the supervisor, and performs the resulting actions.
     pub(crate) fn report(&mut self, name: &NodeId) {
-        self.tell(name);
+        self.send_report(name);
         if self.workers[name].is_connected {
             self.settle();
         }
     }
 
-    fn tell(&mut self, name: &NodeId) {
+    fn send_report(&mut self, name: &NodeId) {
         let worker = &self.workers[name];
         if !worker.is_connected {
             return;
@@ -271,7 +271,7 @@ impl World {
             generation: Generation::from_u64(worker.generation),
             status: worker.status,
             labels: worker.labels.parse().unwrap(),
-            classes: [class()].into_iter().chain(self.knows_checks.then(health_class)).collect(),
+            classes: [class()].into_iter().chain(self.supports_checks.then(health_class)).collect(),
             metrics: Metrics { cpu: Some(worker.cpu), ..Metrics::default() },
             tasks: worker.tasks.len() as u32,
         };
@@ -284,7 +284,7 @@ impl World {
         self.settle();
     }
 
-    pub(crate) fn back(&mut self, name: &str) {
+    pub(crate) fn reconnect(&mut self, name: &str) {
         self.worker(name).is_connected = true;
         self.report(&id(name));
     }
@@ -322,7 +322,7 @@ impl World {
 
     /// Makes a worker stop its tasks and leave gracefully. `reports_ends` is whether the supervisor receives
     /// the ends of those tasks.
-    pub(crate) fn leave(&mut self, name: &str, is_heard: bool) {
+    pub(crate) fn leave(&mut self, name: &str, reports_ends: bool) {
         let node = id(name);
         let worker = self.worker(name);
         if !worker.is_connected {
@@ -331,8 +331,8 @@ impl World {
         worker.status = NodeStatus::Stopping;
         let tasks = std::mem::take(&mut worker.tasks);
         self.report(&node);
-        for tag in tasks.into_values().filter(|_| is_heard) {
-            self.tell_end(&tag, &node, EndKind::Killed);
+        for tag in tasks.into_values().filter(|_| reports_ends) {
+            self.report_end(&tag, &node, EndKind::Killed);
             self.settle();
         }
         self.worker(name).is_connected = false;
@@ -353,7 +353,7 @@ impl World {
     }
 
     pub(crate) fn set_answers_listings(&mut self, answers: bool) {
-        (self.answers_listings, self.orderly_since) = (answers, self.now + MENDED_AFTER);
+        (self.answers_listings, self.check_from) = (answers, self.now + RETRIED_AFTER);
     }
 
     /// Sets whether record writes are held back instead of becoming durable. Held writes are lost in a
@@ -362,14 +362,14 @@ impl World {
         self.holds_records = holds;
         if !holds {
             while let Some(action) = self.held.pop_front() {
-                self.keep(action);
+                self.persist(action);
             }
             self.settle();
         }
     }
 
     pub(crate) fn set_obeys_stops(&mut self, obeys: bool) {
-        (self.obeys_stops, self.orderly_since) = (obeys, self.now + MENDED_AFTER);
+        (self.obeys_stops, self.check_from) = (obeys, self.now + RETRIED_AFTER);
     }
 
     /// Returns the running tasks and their workers, optionally only those on connected workers.
@@ -383,9 +383,9 @@ impl World {
     }
 
     /// Returns the connected worker that runs instance `index`.
-    pub(crate) fn at(&self, index: u32) -> Option<NodeId> {
-        let is_it = |tag: &Tag| tag.instance == InstanceName::Index(index);
-        self.running(true).into_iter().find(|(tag, _)| is_it(tag)).map(|(_, node)| node)
+    pub(crate) fn node_of(&self, index: u32) -> Option<NodeId> {
+        let is_instance = |tag: &Tag| tag.instance == InstanceName::Index(index);
+        self.running(true).into_iter().find(|(tag, _)| is_instance(tag)).map(|(_, node)| node)
     }
 
     /// Returns the concatenated bodies of the running tasks, in instance order.
@@ -413,27 +413,27 @@ impl World {
         let Some(worker) = self.workers.get_mut(node) else { return };
         worker.tasks.retain(|_, own| own != tag);
         if worker.is_connected {
-            self.tell_end(tag, node, kind);
+            self.report_end(tag, node, kind);
             self.settle();
         }
     }
 
     pub(crate) fn end_of(&mut self, index: u32, kind: EndKind) {
-        let is_it = |tag: &Tag| tag.instance == InstanceName::Index(index);
-        let (tag, node) = self.running(true).into_iter().find(|(tag, _)| is_it(tag)).unwrap();
+        let is_instance = |tag: &Tag| tag.instance == InstanceName::Index(index);
+        let (tag, node) = self.running(true).into_iter().find(|(tag, _)| is_instance(tag)).unwrap();
         self.end(&tag, &node, kind);
     }
 
-    fn tell_end(&mut self, tag: &Tag, node: &NodeId, kind: EndKind) {
+    fn report_end(&mut self, tag: &Tag, node: &NodeId, kind: EndKind) {
         let end = End { reason: format!("{kind:?}"), last_lines: vec!["last words".into()], kind };
         self.supervisor.handle_ended(self.now, tag, node, end);
         let job = self.supervisor.job(&tag.job);
         let record = job.and_then(|job| job.records().find(|record| record.instance == tag.instance));
         if let Some(record) = record.filter(|record| record.end().is_some_and(|end| end.counts)) {
             let restart = &self.spec.restart;
-            let pause = restart.pause_initial * 2_u32.saturating_pow(record.failures.clamp(1, 16) - 1);
-            let until = self.now + pause.min(restart.pause_max);
-            self.pauses.insert((tag.job.clone(), tag.instance.clone()), (until, record.task_version));
+            let backoff = restart.pause_initial * 2_u32.saturating_pow(record.failures.clamp(1, 16) - 1);
+            let until = self.now + backoff.min(restart.pause_max);
+            self.backoffs.insert((tag.job.clone(), tag.instance.clone()), (until, record.task_version));
         }
     }
 
@@ -464,7 +464,7 @@ impl World {
             }
             self.perform(action);
             // The minimum must also hold between a stop and the start that follows it.
-            self.check_fewest();
+            self.check_running_min();
         }
         if let Some(record) = self.supervisor.poll_job_record() {
             self.job_record = Some(record);
@@ -478,20 +478,20 @@ impl World {
             }
             self.events.push(event);
         }
-        if self.answers_listings && self.obeys_stops && self.now >= self.orderly_since {
+        if self.answers_listings && self.obeys_stops && self.now >= self.check_from {
             self.check_one_attempt();
         }
     }
 
     /// Responds to all pending health queries. Returns whether there were any.
     fn answer_health(&mut self) -> bool {
-        let before = self.asked;
+        let before = self.health_queries;
         while let Some(HealthQuestion { tag, node, task, .. }) = self.supervisor.poll_health() {
-            self.asked += 1;
+            self.health_queries += 1;
             let runs = self.workers.get(&node).is_some_and(|worker| worker.tasks.contains_key(&task));
             self.supervisor.handle_health(self.now, &tag, &node, self.health.filter(|_| runs));
         }
-        self.asked > before
+        self.health_queries > before
     }
 
     /// Asserts that each instance has at most one running attempt, not counting one that is set aside during
@@ -515,12 +515,12 @@ impl World {
         );
     }
 
-    fn check_fewest(&self) {
+    fn check_running_min(&self) {
         let running = self.instances_running();
         assert!(
-            running >= self.fewest,
+            running >= self.running_min,
             "{running} instances are running, but the minimum is {}: {:#?}",
-            self.fewest,
+            self.running_min,
             self.records
         );
     }

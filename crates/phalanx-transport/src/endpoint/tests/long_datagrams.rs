@@ -4,32 +4,33 @@ use tokio::time::{sleep, timeout};
 
 use super::*;
 use crate::FrameReceiver;
-use crate::liar::Liar;
+use crate::faulty_network::FaultyNetwork;
 use crate::quic::long_datagrams::LONG_DATAGRAM_BYTES;
 
 static CAPS: FrameCaps = FrameCaps::new().with(1, 1 << 20);
 
 /// The size of a small test frame, in bytes.
-const LITTLE: usize = 1 << 13;
-const MUCH: usize = 1 << 19;
+const SMALL_BYTES: usize = 1 << 13;
+const LARGE_BYTES: usize = 1 << 19;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Two nodes with a stream between them. The first uses a network that can drop large datagrams.
-struct Scene {
+struct Fixture {
     a: Endpoint,
-    liar: Liar,
+    network: FaultyNetwork,
     sender: FrameSender,
     receiver: FrameReceiver,
     _held: (Endpoint, Link, Link),
 }
 
-impl Scene {
-    async fn new(liar: Liar) -> Self {
+impl Fixture {
+    async fn new(network: FaultyNetwork) -> Self {
         let secret = secret();
-        let prover = prover(local("media", "a", Role::Control), &secret, Arc::new(AdmitAll));
-        let seams = Seams { network: &liar, ..Seams::real() };
-        let a = Endpoint::bind_unchecked(EndpointConfig::default(), prover, here(), &seams).unwrap();
+        let authenticator = authenticator(local("media", "a", Role::Control), &secret, Arc::new(AdmitAll));
+        let seams = Seams { network: &network, ..Seams::real() };
+        let a =
+            Endpoint::bind_unchecked(EndpointConfig::default(), authenticator, loopback(), &seams).unwrap();
         let b = bind(local("media", "b", Role::Control), &secret);
         let dialled = a.dial_over(b.local_addr(), TransportKind::Quic);
         let (dialled, accepted) = tokio::join!(dialled, b.accept());
@@ -38,11 +39,11 @@ impl Scene {
         sender.send(1, "first").await.unwrap();
         let (_, _, mut receiver) = at_peer.accept().await.unwrap();
         receiver.next(&CAPS).await.unwrap().unwrap();
-        Self { a, liar, sender, receiver, _held: (b, link, at_peer) }
+        Self { a, network, sender, receiver, _held: (b, link, at_peer) }
     }
 
     /// Sends a frame with a body of `bytes` bytes and waits until it is received.
-    async fn carry(&mut self, bytes: usize) {
+    async fn transfer(&mut self, bytes: usize) {
         let (sent, received) = tokio::join!(self.sender.send(1, vec![3; bytes]), self.receiver.next(&CAPS));
         sent.unwrap();
         assert_eq!(received.unwrap().unwrap().body.len(), bytes);
@@ -52,11 +53,11 @@ impl Scene {
     async fn grow_to(&mut self, bytes: u16) {
         let growing = async {
             while self.datagram_bytes() < bytes {
-                self.carry(LITTLE).await;
+                self.transfer(SMALL_BYTES).await;
                 sleep(Duration::from_millis(1)).await;
             }
         };
-        timeout(PATIENCE, growing).await.expect("the path MTU grows");
+        timeout(TIMEOUT, growing).await.expect("the path MTU grows");
     }
 
     fn datagram_bytes(&self) -> u16 {
@@ -65,30 +66,32 @@ impl Scene {
 }
 
 #[tokio::test]
-async fn within_a_machine_datagrams_are_long_until_the_way_swallows_them() {
-    let mut scene = Scene::new(Liar::new()).await;
-    scene.grow_to(LONG_DATAGRAM_BYTES).await;
-    scene.liar.swallow_longer_than(1_472);
-    timeout(PATIENCE, scene.carry(MUCH)).await.expect("the transfer continues with small datagrams");
-    assert!(scene.datagram_bytes() <= 1_472);
+async fn loopback_uses_large_datagrams_until_they_are_dropped() {
+    let mut fixture = Fixture::new(FaultyNetwork::new()).await;
+    fixture.grow_to(LONG_DATAGRAM_BYTES).await;
+    fixture.network.drop_longer_than(1_472);
+    timeout(TIMEOUT, fixture.transfer(LARGE_BYTES))
+        .await
+        .expect("the transfer continues with small datagrams");
+    assert!(fixture.datagram_bytes() <= 1_472);
 }
 
 #[tokio::test]
-async fn within_a_machine_no_packet_looks_for_the_length() {
-    let mut scene = Scene::new(Liar::new()).await;
-    assert_eq!(scene.datagram_bytes(), LONG_DATAGRAM_BYTES);
-    scene.carry(MUCH).await;
-    let path = scene.a.evidence().carriers()[0].connection().stats().path;
+async fn loopback_skips_mtu_probing() {
+    let mut fixture = Fixture::new(FaultyNetwork::new()).await;
+    assert_eq!(fixture.datagram_bytes(), LONG_DATAGRAM_BYTES);
+    fixture.transfer(LARGE_BYTES).await;
+    let path = fixture.a.evidence().carriers()[0].connection().stats().path;
     assert_eq!((path.sent_plpmtud_probes, path.black_holes_detected), (0, 0));
 }
 
 #[tokio::test]
-async fn a_network_with_long_frames_is_tried_and_what_lies_behind_it_may_be_short() {
-    let mut scene = Scene::new(Liar::new().with_first_hop(9_000)).await;
-    scene.grow_to(LONG_DATAGRAM_BYTES).await;
-    let liar = Liar::new().with_first_hop(9_000);
-    liar.swallow_longer_than(1_472);
-    let mut scene = Scene::new(liar).await;
-    scene.grow_to(1_300).await;
-    assert!(scene.datagram_bytes() <= 1_472);
+async fn jumbo_first_hop_is_probed_and_a_smaller_path_mtu_is_found() {
+    let mut fixture = Fixture::new(FaultyNetwork::new().with_first_hop(9_000)).await;
+    fixture.grow_to(LONG_DATAGRAM_BYTES).await;
+    let network = FaultyNetwork::new().with_first_hop(9_000);
+    network.drop_longer_than(1_472);
+    let mut fixture = Fixture::new(network).await;
+    fixture.grow_to(1_300).await;
+    assert!(fixture.datagram_bytes() <= 1_472);
 }

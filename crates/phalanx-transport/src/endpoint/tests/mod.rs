@@ -17,10 +17,10 @@ use crate::network::Network;
 use crate::tls::SERVER_NAME;
 use crate::{AdmitAll, FrameCaps, FrameSender, Secret, SystemEntropy, TlsProvider, TokioNetwork};
 
-mod annex;
-mod closing;
+mod bulk;
 mod long_datagrams;
 mod secrets;
+mod shutdown;
 
 /// Captures this crate's log output at info level or above on the current thread.
 #[derive(Clone, Default)]
@@ -62,19 +62,19 @@ impl<'a> MakeWriter<'a> for Log {
 
 /// An [`Admit`] implementation that returns a preset refusal, if any, and records its calls.
 #[derive(Default)]
-struct Doorkeeper {
+struct RecordingAdmit {
     refuse: Option<Refusal>,
-    asked: StdMutex<Vec<(Boot, Role)>>,
-    heard: StdMutex<Vec<HandshakeError>>,
+    requests: StdMutex<Vec<(Boot, Role)>>,
+    reported: StdMutex<Vec<HandshakeError>>,
 }
 
-impl Admit for Doorkeeper {
+impl Admit for RecordingAdmit {
     fn admit(&self, peer: &Boot, role: Role) -> Result<(), Refusal> {
-        self.asked.lock().unwrap().push((peer.clone(), role));
+        self.requests.lock().unwrap().push((peer.clone(), role));
         self.refuse.map_or(Ok(()), Err)
     }
     fn refused(&self, _remote: SocketAddr, error: &HandshakeError) {
-        self.heard.lock().unwrap().push(error.clone());
+        self.reported.lock().unwrap().push(error.clone());
     }
 }
 
@@ -87,23 +87,27 @@ fn secret() -> Secret {
     Secret::generate(&SystemEntropy::new())
 }
 
-fn here() -> SocketAddr {
+fn loopback() -> SocketAddr {
     "127.0.0.1:0".parse().unwrap()
 }
 
-fn prover(local: LocalNode, credential: impl Into<Credential>, admit: Arc<dyn Admit>) -> Prover {
-    Prover {
+fn authenticator(
+    local: LocalNode,
+    credential: impl Into<Credential>,
+    admit: Arc<dyn Admit>,
+) -> Authenticator {
+    Authenticator {
         local,
         previous: OnceLock::new(),
         wire: WireRange::SUPPORTED,
         credential: credential.into(),
-        proved: Proved::default(),
+        links: LinkRegistry::default(),
         entropy: Arc::new(SystemEntropy::new()),
         admit,
         handshake_timeout: EndpointConfig::default().handshake_timeout,
         endpoint_closed: Arc::default(),
         evidence: Arc::default(),
-        annexes: None,
+        bulk_connector: None,
         long_datagrams: None,
     }
 }
@@ -115,8 +119,11 @@ fn bind_with(
     admit: Arc<dyn Admit>,
 ) -> Endpoint {
     // Skips the credential check, so that a node can claim a role it does not have.
-    let prover = Prover { handshake_timeout: config.handshake_timeout, ..prover(node, credential, admit) };
-    Endpoint::bind_unchecked(config, prover, here(), &Seams::real()).unwrap()
+    let authenticator = Authenticator {
+        handshake_timeout: config.handshake_timeout,
+        ..authenticator(node, credential, admit)
+    };
+    Endpoint::bind_unchecked(config, authenticator, loopback(), &Seams::real()).unwrap()
 }
 
 fn bind(node: LocalNode, credential: impl Into<Credential>) -> Endpoint {
@@ -151,24 +158,28 @@ async fn accept_until_logged(acceptor: &Endpoint, log: &Log) {
 /// the acceptor logged.
 async fn refusal(
     dialler: Endpoint,
-    acceptor_is: LocalNode,
-    acceptor_has: impl Into<Credential>,
+    acceptor_node: LocalNode,
+    acceptor_credential: impl Into<Credential>,
     refuse: Option<Refusal>,
 ) -> (DialError, HandshakeError, String) {
     let (log, _guard) = Log::capture();
-    let door = Arc::new(Doorkeeper { refuse, ..Doorkeeper::default() });
-    let acceptor = bind_with(EndpointConfig::default(), acceptor_is, acceptor_has, door.clone());
+    let admit = Arc::new(RecordingAdmit { refuse, ..RecordingAdmit::default() });
+    let acceptor = bind_with(EndpointConfig::default(), acceptor_node, acceptor_credential, admit.clone());
     let error = dial_refused(&dialler, &acceptor).await;
     accept_until_logged(&acceptor, &log).await;
-    let (lines, heard) = (log.lines(), door.heard.lock().unwrap().clone());
-    assert_eq!((lines.len(), heard.len()), (1, 1), "{lines:?} {heard:?}");
-    let asked = door.asked.lock().unwrap().len();
-    assert_eq!(asked, usize::from(refuse.is_some()), "only authenticated peers reach the admission hook");
-    (error, heard[0].clone(), lines[0].clone())
+    let (lines, reported) = (log.lines(), admit.reported.lock().unwrap().clone());
+    assert_eq!((lines.len(), reported.len()), (1, 1), "{lines:?} {reported:?}");
+    let request_count = admit.requests.lock().unwrap().len();
+    assert_eq!(
+        request_count,
+        usize::from(refuse.is_some()),
+        "only authenticated peers reach the admission hook"
+    );
+    (error, reported[0].clone(), lines[0].clone())
 }
 
 #[tokio::test]
-async fn both_ends_of_one_pair_of_sockets_dial_and_accept() {
+async fn each_endpoint_can_dial_and_accept() {
     let secret = secret();
     let a = bind(local("media", "a", Role::Control), &secret);
     let b = bind(local("media", "b", Role::Control), &secret);
@@ -186,39 +197,39 @@ async fn both_ends_of_one_pair_of_sockets_dial_and_accept() {
 }
 
 #[tokio::test]
-async fn a_wrong_secret_is_refused() {
+async fn wrong_secret_is_refused() {
     let dialler = bind(local("media", "d", Role::Control), secret());
-    let (error, heard, line) = refusal(dialler, local("media", "a", Role::Control), secret(), None).await;
-    assert_eq!((error, heard), (DialError::WrongSecret, HandshakeError::WrongSecret));
+    let (error, reported, line) = refusal(dialler, local("media", "a", Role::Control), secret(), None).await;
+    assert_eq!((error, reported), (DialError::WrongSecret, HandshakeError::WrongSecret));
     assert!(line.contains("WARN") && line.contains("the secret is wrong"), "{line}");
     assert!(line.contains("claimed=d@7"), "{line}");
 }
 
 #[tokio::test]
-async fn a_wrong_cluster_name_is_refused_and_both_names_are_told() {
+async fn wrong_cluster_is_refused_with_both_names() {
     let secret = secret();
     let dialler = bind(local("media", "d", Role::Control), &secret);
-    let (error, heard, line) = refusal(dialler, local("video", "a", Role::Control), &secret, None).await;
+    let (error, reported, line) = refusal(dialler, local("video", "a", Role::Control), &secret, None).await;
     assert_eq!(error, DialError::WrongCluster { ours: "media".into(), theirs: "video".into() });
-    assert_eq!(heard, HandshakeError::WrongCluster { ours: "video".into(), theirs: "media".into() });
+    assert_eq!(reported, HandshakeError::WrongCluster { ours: "video".into(), theirs: "media".into() });
     assert!(line.contains("media") && line.contains("video"), "{line}");
 }
 
 #[tokio::test]
-async fn a_worker_credential_that_claims_control_is_refused() {
+async fn worker_credential_claiming_control_role_is_refused() {
     let secret = secret();
     let claims = local("media", "d", Role::Control);
     let dialler = bind(claims.clone(), Credential::impostor(&secret.worker_credential()));
-    let (error, heard, line) = refusal(dialler, local("media", "a", Role::Control), &secret, None).await;
+    let (error, reported, line) = refusal(dialler, local("media", "a", Role::Control), &secret, None).await;
     assert_eq!(error, DialError::RoleNotProven { claimed: Role::Control });
-    assert_eq!(heard, HandshakeError::RoleNotProven { claimed: Role::Control });
+    assert_eq!(reported, HandshakeError::RoleNotProven { claimed: Role::Control });
     assert!(line.contains("does not allow the role control"), "{line}");
     // The public `bind` rejects the role immediately.
     let bound = Endpoint::bind(
         EndpointConfig::default(),
         claims,
         secret.worker_credential().into(),
-        here(),
+        loopback(),
         &Seams::real(),
         Arc::new(AdmitAll),
     );
@@ -227,9 +238,9 @@ async fn a_worker_credential_that_claims_control_is_refused() {
 
 /// An [`Admit`] implementation that panics for the first peer.
 #[derive(Default)]
-struct Stumbling(AtomicBool);
+struct PanicOnce(AtomicBool);
 
-impl Admit for Stumbling {
+impl Admit for PanicOnce {
     fn admit(&self, _: &Boot, _: Role) -> Result<(), Refusal> {
         assert!(self.0.swap(true, Ordering::SeqCst), "injected panic in the admission hook");
         Ok(())
@@ -237,9 +248,9 @@ impl Admit for Stumbling {
 }
 
 #[tokio::test]
-async fn a_handshake_that_panics_costs_one_dialler_its_link() {
-    let (secret, door) = (secret(), Arc::new(Stumbling::default()));
-    let acceptor = bind_with(EndpointConfig::default(), local("media", "a", Role::Control), &secret, door);
+async fn handshake_panic_affects_only_one_dialler() {
+    let (secret, admit) = (secret(), Arc::new(PanicOnce::default()));
+    let acceptor = bind_with(EndpointConfig::default(), local("media", "a", Role::Control), &secret, admit);
     let dialler = bind(local("media", "b", Role::Control), &secret);
     dial_refused(&dialler, &acceptor).await;
     let next = bind(local("media", "c", Role::Control), &secret);
@@ -249,7 +260,7 @@ async fn a_handshake_that_panics_costs_one_dialler_its_link() {
 }
 
 #[tokio::test]
-async fn an_acceptor_that_only_claims_control_is_found_by_the_worker() {
+async fn worker_rejects_acceptor_falsely_claiming_control_role() {
     let secret = secret();
     let dialler = bind(local("media", "w", Role::Worker), secret.worker_credential());
     let impostor = Credential::impostor(&secret.worker_credential());
@@ -264,12 +275,12 @@ async fn an_acceptor_that_only_claims_control_is_found_by_the_worker() {
 async fn two_workers_never_link() {
     let secret = secret();
     let dialler = bind(local("media", "w", Role::Worker), secret.worker_credential());
-    let (error, heard, _) = refusal(dialler, local("media", "v", Role::Worker), &secret, None).await;
-    assert_eq!((error, heard), (DialError::NoControl, HandshakeError::NoControl));
+    let (error, reported, _) = refusal(dialler, local("media", "v", Role::Worker), &secret, None).await;
+    assert_eq!((error, reported), (DialError::NoControl, HandshakeError::NoControl));
 }
 
 #[tokio::test]
-async fn a_stale_or_unwanted_boot_is_refused_after_the_proof() {
+async fn admission_refusal_reaches_authenticated_dialler() {
     let secret = secret();
     let known = Generation::from_u64(9);
     for (refuse, expected) in [
@@ -280,13 +291,13 @@ async fn a_stale_or_unwanted_boot_is_refused_after_the_proof() {
     ] {
         let dialler = bind(local("media", "d", Role::Control), &secret);
         let to = local("media", "a", Role::Control);
-        let (error, heard, _) = refusal(dialler, to, &secret, Some(refuse)).await;
-        assert_eq!((error, heard), (expected, HandshakeError::Refused(refuse)));
+        let (error, reported, _) = refusal(dialler, to, &secret, Some(refuse)).await;
+        assert_eq!((error, reported), (expected, HandshakeError::Refused(refuse)));
     }
 }
 
 #[tokio::test]
-async fn a_node_that_dials_itself_learns_so() {
+async fn dialling_self_is_reported() {
     let (log, _guard) = Log::capture();
     let node = bind(local("media", "a", Role::Control), secret());
     tokio::select! {
@@ -299,20 +310,20 @@ async fn a_node_that_dials_itself_learns_so() {
 }
 
 #[tokio::test]
-async fn nobody_there_is_told_in_time() {
+async fn dial_reports_timeout_unreachable_and_closed() {
     let config = EndpointConfig { dial_timeout: Duration::from_millis(50), ..EndpointConfig::default() };
     let node = bind_with(config, local("media", "a", Role::Control), secret(), Arc::new(AdmitAll));
-    let silent = std::net::UdpSocket::bind(here()).unwrap();
-    assert_eq!(node.dial(silent.local_addr().unwrap()).await.unwrap_err(), DialError::TimedOut);
+    let unresponsive = std::net::UdpSocket::bind(loopback()).unwrap();
+    assert_eq!(node.dial(unresponsive.local_addr().unwrap()).await.unwrap_err(), DialError::TimedOut);
     let unreachable = node.dial("[::1]:9".parse().unwrap()).await.unwrap_err();
     assert!(matches!(unreachable, DialError::Unreachable { .. }), "{unreachable}");
     node.close(CloseReason::Shutdown);
-    assert_eq!(node.dial(here()).await.unwrap_err(), DialError::Closed);
+    assert_eq!(node.dial(loopback()).await.unwrap_err(), DialError::Closed);
     assert!(node.accept().await.is_none());
 }
 
 #[tokio::test]
-async fn too_many_handshakes_are_answered_busy_and_some_by_a_detour() {
+async fn overloaded_acceptor_refuses_as_busy_or_validates_address() {
     let secret = secret();
     let dialler = bind(local("media", "d", Role::Control), &secret);
     let (half_open_max, turn_timeout) = (0, Duration::from_millis(50));
@@ -323,18 +334,18 @@ async fn too_many_handshakes_are_answered_busy_and_some_by_a_detour() {
         outcome = dialler.dial(acceptor.local_addr()) => assert_eq!(outcome.unwrap_err(), DialError::Busy),
         link = acceptor.accept() => panic!("unexpectedly admitted: {link:?}"),
     }
-    let wary = EndpointConfig { half_open_unchecked_max: 0, ..EndpointConfig::default() };
-    let acceptor = bind_with(wary, local("media", "b", Role::Control), &secret, Arc::new(AdmitAll));
+    let validating = EndpointConfig { half_open_unchecked_max: 0, ..EndpointConfig::default() };
+    let acceptor = bind_with(validating, local("media", "b", Role::Control), &secret, Arc::new(AdmitAll));
     let (dialled, accepted) = tokio::join!(dialler.dial(acceptor.local_addr()), acceptor.accept());
     assert!(dialled.is_ok() && accepted.is_some());
 }
 
 /// Opens a raw QUIC connection to `to` that completes TLS but does not authenticate.
-async fn stranger(to: &Endpoint) -> (quinn::Endpoint, Connection) {
+async fn connect_unauthenticated(to: &Endpoint) -> (quinn::Endpoint, Connection) {
     let entropy: Arc<dyn Entropy> = Arc::new(SystemEntropy::new());
     let tls = Tls::new(&TlsProvider::ring(), &*entropy).unwrap();
     let settings = Settings::new(&EndpointConfig::default(), Role::Worker, &tls, &entropy, &[7; 64]);
-    let socket = TokioNetwork.bind(here()).unwrap();
+    let socket = TokioNetwork.bind(loopback()).unwrap();
     let quinn = quinn::Endpoint::new_with_abstract_socket(
         settings.endpoint,
         None,
@@ -363,12 +374,12 @@ async fn closed_with(acceptor: &Endpoint, connection: &Connection) -> u64 {
 }
 
 #[tokio::test]
-async fn a_peer_that_stalls_is_cut_in_time_and_has_one_stream_until_then() {
+async fn stalled_peer_is_limited_to_one_stream_and_times_out() {
     let (log, _guard) = Log::capture();
     let config =
         EndpointConfig { handshake_timeout: Duration::from_millis(200), ..EndpointConfig::default() };
     let acceptor = bind_with(config, local("media", "a", Role::Control), secret(), Arc::new(AdmitAll));
-    let (_socket, connection) = stranger(&acceptor).await;
+    let (_socket, connection) = connect_unauthenticated(&acceptor).await;
     let (mut handshake, _) = connection.open_bi().await.unwrap();
     // Send half of a length prefix, then stall.
     handshake.write_all(&[1]).await.unwrap();
@@ -383,13 +394,13 @@ async fn a_peer_that_stalls_is_cut_in_time_and_has_one_stream_until_then() {
 }
 
 #[tokio::test]
-async fn messages_of_strangers_are_bounded_and_must_make_sense() {
+async fn oversized_or_malformed_handshake_messages_are_rejected() {
     let acceptor = bind(local("media", "a", Role::Control), secret());
     let invalid = u64::from(HandshakeError::CalledInvalid.encode().0);
     // The cases: a length above the limit (rejected without waiting for the body), garbage, and a lane code
     // in place of the hello.
     for sent in [&[0x01, 0x10][..], &[3, 0, 9, 9, 9], &[1, 0, Lane::Control.code()]] {
-        let (_socket, connection) = stranger(&acceptor).await;
+        let (_socket, connection) = connect_unauthenticated(&acceptor).await;
         let (mut send, _recv) = connection.open_bi().await.unwrap();
         send.write_all(sent).await.unwrap();
         assert_eq!(closed_with(&acceptor, &connection).await, invalid, "{sent:?}");
@@ -398,7 +409,7 @@ async fn messages_of_strangers_are_bounded_and_must_make_sense() {
 
 /// A frame that the dialler sends as early as possible is delivered only after both ends have authenticated.
 #[tokio::test]
-async fn streams_wait_for_the_proof() {
+async fn streams_wait_for_authentication() {
     static CAPS: FrameCaps = FrameCaps::new().with(1, 9);
     let secret = secret();
     let (a, b) = (
@@ -424,7 +435,7 @@ async fn streams_wait_for_the_proof() {
 }
 
 #[tokio::test]
-async fn streams_that_name_no_lane_hold_up_nobody() {
+async fn streams_without_a_valid_lane_do_not_block_others() {
     let secret = secret();
     let (a, b) = (
         bind(local("media", "a", Role::Control), &secret),
@@ -436,7 +447,7 @@ async fn streams_that_name_no_lane_hold_up_nobody() {
     let (mut unknown, _kept) = raw.open_bi().await.unwrap();
     unknown.write_all(&[0x77]).await.unwrap();
     // The peer sees this stream because a later one is opened, although no byte is sent on it.
-    let _silent = raw.open_bi().await.unwrap();
+    let _idle = raw.open_bi().await.unwrap();
     let (mut empty, _kept) = raw.open_bi().await.unwrap();
     empty.finish().unwrap();
     let _stream = a.open(Lane::Event).await.unwrap();
@@ -460,11 +471,11 @@ async fn links_outlive_their_endpoints() {
 
 /// The futures must be `Send`, because callers spawn them as tasks.
 #[test]
-fn the_futures_can_move_between_threads() {
+fn futures_are_send() {
     fn check<T: Send>(_: impl Fn() -> T) {}
     let (endpoint, link): (Option<Endpoint>, Option<Link>) = (None, None);
     let (endpoint, link) = (endpoint.as_ref(), link.as_ref());
-    check(|| endpoint.unwrap().dial(here()));
+    check(|| endpoint.unwrap().dial(loopback()));
     check(|| endpoint.unwrap().accept());
     check(|| link.unwrap().open(Lane::Bulk));
     check(|| link.unwrap().accept());

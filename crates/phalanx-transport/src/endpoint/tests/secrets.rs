@@ -4,7 +4,7 @@ use super::*;
 use crate::{LinkLost, Secrets};
 
 /// Returns a cluster's credentials before, during and after a secret rotation.
-fn change() -> [Credential; 3] {
+fn rotation() -> [Credential; 3] {
     let old = Secrets::from(secret());
     let both = old.with_new(secret()).unwrap();
     [&old, &both, &both.without_older()].map(Credential::from)
@@ -17,15 +17,15 @@ async fn link(dialler: &Endpoint, acceptor: &Endpoint, over: TransportKind) -> (
 }
 
 #[tokio::test]
-async fn a_node_that_knows_only_the_older_secret_is_reached_and_asked_only_once() {
-    let [old, both, _] = change();
+async fn peer_with_only_the_older_secret_costs_one_failed_handshake() {
+    let [old, both, _] = rotation();
     for over in TransportKind::ALL {
-        let door = Arc::new(Doorkeeper::default());
+        let admit = Arc::new(RecordingAdmit::default());
         let acceptor = bind_with(
             EndpointConfig::default(),
             local("media", "a", Role::Control),
             old.clone(),
-            door.clone(),
+            admit.clone(),
         );
         let dialler = bind(local("media", "d", Role::Control), both.clone());
         for _ in 0..3 {
@@ -33,7 +33,7 @@ async fn a_node_that_knows_only_the_older_secret_is_reached_and_asked_only_once(
             assert_eq!([dialled.proved_by(), accepted.proved_by()], [Some(&old.present_public()); 2]);
         }
         assert_eq!(
-            *door.heard.lock().unwrap(),
+            *admit.reported.lock().unwrap(),
             [HandshakeError::WrongSecret],
             "{over}: only the first dial fails"
         );
@@ -43,10 +43,10 @@ async fn a_node_that_knows_only_the_older_secret_is_reached_and_asked_only_once(
 }
 
 #[tokio::test]
-async fn links_stand_and_those_of_a_retired_secret_are_named() {
-    let [old, both, new] = change();
+async fn links_survive_rotation_and_those_of_retired_secrets_are_listed() {
+    let [old, both, new] = rotation();
     for over in TransportKind::ALL {
-        let [a, b] = ["a", "b"].map(|name| bind(local("media", name, Role::Control), old.of_now()));
+        let [a, b] = ["a", "b"].map(|name| bind(local("media", name, Role::Control), old.snapshot()));
         let (first, other_end) = link(&a, &b, over).await;
         a.credential().replace(&both);
         b.credential().replace(&both);
@@ -62,11 +62,11 @@ async fn links_stand_and_those_of_a_retired_secret_are_named() {
 }
 
 #[tokio::test]
-async fn who_has_only_a_retired_secret_is_refused_at_either_end() {
-    let [old, _, new] = change();
-    let thief = bind(local("media", "thief", Role::Control), old.clone());
+async fn retired_secret_is_refused_in_both_directions() {
+    let [old, _, new] = rotation();
+    let attacker = bind(local("media", "thief", Role::Control), old.clone());
     let node = bind(local("media", "a", Role::Control), new.clone());
-    assert_eq!(dial_refused(&thief, &node).await, DialError::WrongSecret);
+    assert_eq!(dial_refused(&attacker, &node).await, DialError::WrongSecret);
     let listener = bind(local("media", "thief", Role::Control), old);
     assert_eq!(dial_refused(&node, &listener).await, DialError::WrongSecret);
 }

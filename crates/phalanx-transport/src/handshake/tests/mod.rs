@@ -1,7 +1,7 @@
 //! Tests that connect two handshake state machines directly, including the ways in which a peer can
 //! misbehave.
 
-mod passports;
+mod certificates;
 mod secrets;
 
 use phalanx_base::{Generation, NodeId};
@@ -28,21 +28,27 @@ struct Ends {
 
 impl Ends {
     fn new(secret: &Secret) -> Self {
-        Self::of(&node("media", "d", Role::Control), secret, &node("media", "a", Role::Control), secret)
+        Self::between(&node("media", "d", Role::Control), secret, &node("media", "a", Role::Control), secret)
     }
 
-    fn of(
+    fn between(
         dialler: &LocalNode,
-        dialler_has: impl Into<Credential>,
+        dialler_credential: impl Into<Credential>,
         acceptor: &LocalNode,
-        acceptor_has: impl Into<Credential>,
+        acceptor_credential: impl Into<Credential>,
     ) -> Self {
         Self {
-            dialler: Handshake::new(End::Dialler, dialler, dialler_has.into(), EXPORTER, [1; NONCE_BYTES]),
+            dialler: Handshake::new(
+                End::Dialler,
+                dialler,
+                dialler_credential.into(),
+                EXPORTER,
+                [1; NONCE_BYTES],
+            ),
             acceptor: Handshake::new(
                 End::Acceptor,
                 acceptor,
-                acceptor_has.into(),
+                acceptor_credential.into(),
                 EXPORTER,
                 [2; NONCE_BYTES],
             ),
@@ -77,7 +83,7 @@ impl Ends {
     }
 }
 
-fn proven(local: &LocalNode) -> Proven {
+fn identity(local: &LocalNode) -> Proven {
     Proven { boot: local.boot.clone(), role: local.role, wire: WireRange::SUPPORTED.max }
 }
 
@@ -89,7 +95,7 @@ fn failed(events: &[HandshakeEvent]) -> &HandshakeError {
 }
 
 #[test]
-fn both_ends_are_proved() {
+fn both_ends_authenticate() {
     let secret = secret();
     for (d, a) in [
         (Role::Control, Role::Control),
@@ -102,10 +108,10 @@ fn both_ends_are_proved() {
             Role::Control | Role::Operator => Credential::from(&secret),
             Role::Worker => Credential::from(secret.worker_credential()),
         };
-        let ends = Ends::of(&dialler, credential(d), &acceptor, credential(a));
+        let ends = Ends::between(&dialler, credential(d), &acceptor, credential(a));
         let (at_dialler, at_acceptor) = ends.run(Ok(()));
-        assert_eq!(at_dialler, [HandshakeEvent::Done(proven(&acceptor))]);
-        let peer = proven(&dialler);
+        assert_eq!(at_dialler, [HandshakeEvent::Done(identity(&acceptor))]);
+        let peer = identity(&dialler);
         assert_eq!(at_acceptor, [HandshakeEvent::AskAdmission(peer.clone()), HandshakeEvent::Done(peer)]);
     }
 }
@@ -119,18 +125,18 @@ fn a_refusal_reaches_the_dialler_after_both_proofs() {
 }
 
 #[test]
-fn a_worker_does_not_say_that_a_node_is_stale() {
+fn stale_refusal_from_a_worker_is_rejected() {
     let secret = secret();
     let (control, worker) = (node("media", "d", Role::Control), node("media", "a", Role::Worker));
-    let ends = Ends::of(&control, &secret, &worker, secret.worker_credential());
+    let ends = Ends::between(&control, &secret, &worker, secret.worker_credential());
     let (at_dialler, _) = ends.run(Err(Refusal::Stale { known: Generation::from_u64(u64::MAX) }));
     assert_eq!(failed(&at_dialler), &HandshakeError::Malformed { expected: Step::Verdict });
 }
 
 #[test]
-fn another_secret_is_found_by_the_acceptor_which_signs_nothing() {
+fn acceptor_detects_wrong_secret_without_signing() {
     let (dialler, acceptor) = (node("media", "d", Role::Control), node("media", "a", Role::Control));
-    let mut ends = Ends::of(&dialler, secret(), &acceptor, secret());
+    let mut ends = Ends::between(&dialler, secret(), &acceptor, secret());
     ends.acceptor.handle_message(&ends.dialler.poll_transmit().unwrap());
     ends.dialler.handle_message(&ends.acceptor.poll_transmit().unwrap());
     ends.acceptor.handle_message(&ends.dialler.poll_transmit().unwrap());
@@ -139,34 +145,34 @@ fn another_secret_is_found_by_the_acceptor_which_signs_nothing() {
 }
 
 #[test]
-fn a_worker_that_claims_more_is_found() {
+fn worker_claiming_a_higher_role_is_detected() {
     for role in [Role::Control, Role::Operator] {
-        claims_more(role);
+        assert_role_claim_fails(role);
     }
 }
 
-fn claims_more(role: Role) {
+fn assert_role_claim_fails(role: Role) {
     let secret = secret();
     let claims = node("media", "d", role);
     let impostor = Credential::impostor(&secret.worker_credential());
-    let honest = node("media", "a", Role::Control);
+    let valid = node("media", "a", Role::Control);
     let error = HandshakeError::RoleNotProven { claimed: role };
-    let (_, at_acceptor) = Ends::of(&claims, impostor.clone(), &honest, &secret).run(Ok(()));
+    let (_, at_acceptor) = Ends::between(&claims, impostor.clone(), &valid, &secret).run(Ok(()));
     assert_eq!(failed(&at_acceptor), &error);
     if role == Role::Control {
         // A worker that dials the impostor also detects it, because workers have the control nodes' public
         // key.
         let worker = node("media", "w", Role::Worker);
-        let ends = Ends::of(&worker, secret.worker_credential(), &claims, impostor);
+        let ends = Ends::between(&worker, secret.worker_credential(), &claims, impostor);
         assert_eq!(failed(&ends.run(Ok(())).0), &error);
     }
     // A node whose credential does not permit the role fails without signing.
-    let ends = Ends::of(&claims, secret.worker_credential(), &honest, &secret);
+    let ends = Ends::between(&claims, secret.worker_credential(), &valid, &secret);
     assert_eq!(failed(&ends.run(Ok(())).0), &error);
 }
 
 #[test]
-fn hellos_that_do_not_fit_end_it_before_any_proof() {
+fn incompatible_hellos_fail_before_any_proof() {
     let secret = secret();
     let control = |name| node("media", name, Role::Control);
     let worker = |name| node("media", name, Role::Worker);
@@ -174,18 +180,18 @@ fn hellos_that_do_not_fit_end_it_before_any_proof() {
     for (dialler, error) in
         [(node("video", "d", Role::Control), wrong_cluster), (control("a"), HandshakeError::Myself)]
     {
-        let (at_dialler, at_acceptor) = Ends::of(&dialler, &secret, &control("a"), &secret).run(Ok(()));
+        let (at_dialler, at_acceptor) = Ends::between(&dialler, &secret, &control("a"), &secret).run(Ok(()));
         assert_eq!(failed(&at_acceptor), &error);
         assert_eq!(at_dialler, [], "the acceptor sent no message");
     }
     for dialler in [worker("d"), node("media", "d", Role::Operator)] {
-        let (_, at_acceptor) = Ends::of(&dialler, &secret, &worker("a"), &secret).run(Ok(()));
+        let (_, at_acceptor) = Ends::between(&dialler, &secret, &worker("a"), &secret).run(Ok(()));
         assert_eq!(failed(&at_acceptor), &HandshakeError::NoControl);
     }
 }
 
 #[test]
-fn no_version_in_common_is_told_with_both_ranges() {
+fn version_mismatch_reports_both_ranges() {
     let mut ends = Ends::new(&secret());
     let later = WireRange { min: WireRange::SUPPORTED.max + 1, max: WireRange::SUPPORTED.max + 3 };
     let hello = Hello { wire: later, ..ends.dialler.local().clone() };
@@ -196,7 +202,7 @@ fn no_version_in_common_is_told_with_both_ranges() {
 
 /// A node's proof is sent back to it.
 #[test]
-fn a_reflected_proof_proves_nothing() {
+fn reflected_proof_is_rejected() {
     let secret = secret();
     let mut ends = Ends::new(&secret);
     ends.acceptor.handle_message(&ends.dialler.poll_transmit().unwrap());
@@ -208,7 +214,7 @@ fn a_reflected_proof_proves_nothing() {
 
 /// A node's hello is sent back to it, so the peer appears to have the same boot.
 #[test]
-fn a_reflected_hello_is_this_node_itself() {
+fn reflected_hello_is_reported_as_self() {
     let mut ends = Ends::new(&secret());
     let own = ends.dialler.poll_transmit().unwrap();
     ends.dialler.handle_message(&own);
@@ -217,7 +223,7 @@ fn a_reflected_hello_is_this_node_itself() {
 
 /// A man in the middle relays every message, but has two TLS sessions and therefore two different exporters.
 #[test]
-fn a_relay_proves_nothing() {
+fn relayed_handshake_is_rejected() {
     let secret = secret();
     let mut ends = Ends::new(&secret);
     ends.acceptor.exporter = [4; EXPORTER_BYTES];
@@ -227,7 +233,7 @@ fn a_relay_proves_nothing() {
 
 /// An attacker modifies a hello within one session, for example to lower the version.
 #[test]
-fn a_changed_hello_proves_nothing() {
+fn modified_hello_is_rejected() {
     let secret = secret();
     let mut ends = Ends::new(&secret);
     let mut hello = ends.dialler.poll_transmit().unwrap();
@@ -240,28 +246,28 @@ fn a_changed_hello_proves_nothing() {
 
 /// The messages that each end receives in a valid handshake. They are reproducible because Ed25519 signatures
 /// are deterministic.
-struct Honest {
+struct Recording {
     to_dialler: Vec<Vec<u8>>,
     to_acceptor: Vec<Vec<u8>>,
 }
 
-impl Honest {
-    fn of(secret: &Secret, exporter: [u8; EXPORTER_BYTES]) -> Self {
+impl Recording {
+    fn record(secret: &Secret, exporter: [u8; EXPORTER_BYTES]) -> Self {
         let mut ends = Ends::new(secret);
         (ends.dialler.exporter, ends.acceptor.exporter) = (exporter, exporter);
-        let mut honest = Self { to_dialler: Vec::new(), to_acceptor: Vec::new() };
-        while honest.to_dialler.len() < 3 {
+        let mut valid = Self { to_dialler: Vec::new(), to_acceptor: Vec::new() };
+        while valid.to_dialler.len() < 3 {
             while let Some(message) = ends.dialler.poll_transmit() {
                 ends.acceptor.handle_message(&message);
-                honest.to_acceptor.push(message);
+                valid.to_acceptor.push(message);
             }
             ends.acceptor.handle_admission(Ok(()));
             while let Some(message) = ends.acceptor.poll_transmit() {
                 ends.dialler.handle_message(&message);
-                honest.to_dialler.push(message);
+                valid.to_dialler.push(message);
             }
         }
-        honest
+        valid
     }
 
     fn to(&self, end: End) -> &[Vec<u8>] {
@@ -273,14 +279,14 @@ impl Honest {
 /// handshake asks.
 fn feed(secret: &Secret, end: End, messages: &[Vec<u8>]) -> Option<HandshakeEvent> {
     let ends = Ends::new(secret);
-    let mut one = if end == End::Dialler { ends.dialler } else { ends.acceptor };
+    let mut handshake = if end == End::Dialler { ends.dialler } else { ends.acceptor };
     let mut last = None;
     for message in messages {
-        one.handle_message(message);
-        last = one.poll_event().or(last);
+        handshake.handle_message(message);
+        last = handshake.poll_event().or(last);
         if matches!(last, Some(HandshakeEvent::AskAdmission(_))) {
-            one.handle_admission(Ok(()));
-            last = one.poll_event().or(last);
+            handshake.handle_admission(Ok(()));
+            last = handshake.poll_event().or(last);
         }
     }
     last
@@ -291,11 +297,11 @@ fn feed(secret: &Secret, end: End, messages: &[Vec<u8>]) -> Option<HandshakeEven
 #[test]
 fn every_wrong_order_fails() {
     let secret = secret();
-    let honest = Honest::of(&secret, EXPORTER);
-    let all = [honest.to_dialler.clone(), honest.to_acceptor.clone()].concat();
+    let valid = Recording::record(&secret, EXPORTER);
+    let all = [valid.to_dialler.clone(), valid.to_acceptor.clone()].concat();
     let mut tried = 0;
     for end in [End::Dialler, End::Acceptor] {
-        let script = honest.to(end);
+        let script = valid.to(end);
         assert!(matches!(feed(&secret, end, script), Some(HandshakeEvent::Done(_))));
         for begun in 0..script.len() {
             for wrong in all.iter().filter(|message| **message != script[begun]) {
@@ -310,12 +316,12 @@ fn every_wrong_order_fails() {
 }
 
 #[test]
-fn a_message_while_the_owner_decides_fails() {
+fn message_during_pending_admission_fails() {
     let secret = secret();
-    let honest = Honest::of(&secret, EXPORTER);
-    for wrong in honest.to_dialler.iter().chain(&honest.to_acceptor) {
+    let valid = Recording::record(&secret, EXPORTER);
+    for wrong in valid.to_dialler.iter().chain(&valid.to_acceptor) {
         let mut acceptor = Ends::new(&secret).acceptor;
-        honest.to_acceptor.iter().for_each(|message| acceptor.handle_message(message));
+        valid.to_acceptor.iter().for_each(|message| acceptor.handle_message(message));
         assert!(matches!(acceptor.poll_event(), Some(HandshakeEvent::AskAdmission(_))));
         acceptor.handle_message(wrong);
         assert!(matches!(acceptor.poll_event(), Some(HandshakeEvent::Failed(_))));
@@ -325,11 +331,11 @@ fn a_message_while_the_owner_decides_fails() {
 }
 
 #[test]
-fn nothing_is_read_once_it_is_over() {
+fn messages_after_completion_are_ignored() {
     let secret = secret();
-    let honest = Honest::of(&secret, EXPORTER);
+    let valid = Recording::record(&secret, EXPORTER);
     for end in [End::Dialler, End::Acceptor] {
-        let twice = [honest.to(end), honest.to(end)].concat();
+        let twice = [valid.to(end), valid.to(end)].concat();
         assert!(matches!(feed(&secret, end, &twice), Some(HandshakeEvent::Done(_))));
     }
 }
@@ -358,16 +364,16 @@ proptest! {
     #[test]
     fn no_other_sequence_authenticates(dialler: bool, picks in {
         let secret: Secret = PINNED.parse().unwrap();
-        let (ours, other) = (Honest::of(&secret, EXPORTER), Honest::of(&secret, [9; EXPORTER_BYTES]));
+        let (ours, other) = (Recording::record(&secret, EXPORTER), Recording::record(&secret, [9; EXPORTER_BYTES]));
         let pool = [ours.to_dialler, ours.to_acceptor, other.to_dialler, other.to_acceptor].concat();
         proptest::collection::vec(message(pool), 0..5)
     }) {
         let secret: Secret = PINNED.parse().unwrap();
         let end = if dialler { End::Dialler } else { End::Acceptor };
-        let script = Honest::of(&secret, EXPORTER).to(end).to_vec();
-        let honest = picks.starts_with(&script);
+        let script = Recording::record(&secret, EXPORTER).to(end).to_vec();
+        let valid = picks.starts_with(&script);
         let last = feed(&secret, end, &picks);
-        prop_assert_eq!(matches!(last, Some(HandshakeEvent::Done(_))), honest);
+        prop_assert_eq!(matches!(last, Some(HandshakeEvent::Done(_))), valid);
     }
 }
 

@@ -1,15 +1,15 @@
 //! Tests of handshakes during a secret rotation, when nodes know the old secret, the new one, or both.
 
 use super::*;
-use crate::trust::ProvedBy;
-use crate::{Login, PassportKey, PassportKind, Right, Rights, Secrets};
+use crate::trust::SecretId;
+use crate::{CertificateKey, CertificateKind, Login, OperatorRole, Permissions, Secrets};
 
 /// The secrets that control nodes hold before, during and after a rotation.
-struct Change {
+struct Rotation {
     steps: [Secrets; 3],
 }
 
-impl Change {
+impl Rotation {
     fn new() -> Self {
         let old = Secrets::from(secret());
         let both = old.with_new(secret()).unwrap();
@@ -28,11 +28,11 @@ impl Change {
 /// Dials with each secret in turn, as `Dialler` does. Returns the index of the successful attempt and the ID
 /// of its secret.
 fn dial(
-    (dialler, has): (&LocalNode, &Credential),
+    (dialler, dialler_credential): (&LocalNode, &Credential),
     (acceptor, there): (&LocalNode, &Credential),
-) -> Option<(usize, ProvedBy)> {
-    has.each().into_iter().enumerate().find_map(|(attempt, one)| {
-        let mut ends = Ends::of(dialler, one, acceptor, there.clone());
+) -> Option<(usize, SecretId)> {
+    dialler_credential.split_by_secret().into_iter().enumerate().find_map(|(attempt, credential)| {
+        let mut ends = Ends::between(dialler, credential, acceptor, there.clone());
         while let Some(message) = ends.dialler.poll_transmit() {
             ends.acceptor.handle_message(&message);
             while let Some(event) = ends.acceptor.poll_event() {
@@ -54,16 +54,16 @@ fn dial(
             }
         }
         assert!(matches!(ends.dialler.poll_event(), Some(HandshakeEvent::Done(_))));
-        let [here, there] = [&ends.dialler, &ends.acceptor].map(Handshake::proved_by);
+        let [here, there] = [&ends.dialler, &ends.acceptor].map(Handshake::secret_id);
         assert_eq!(here, there, "both ends agree on the secret");
         Some((attempt, here))
     })
 }
 
 #[test]
-fn nodes_link_at_each_step_unless_they_are_two_steps_apart() {
-    let change = Change::new();
-    let [old, new] = [0, 2].map(|step| change.credential(step, Role::Control).present_public());
+fn nodes_connect_unless_two_rotation_steps_apart() {
+    let rotation = Rotation::new();
+    let [old, new] = [0, 2].map(|step| rotation.credential(step, Role::Control).present_public());
     for (from, to) in [
         (Role::Control, Role::Control),
         (Role::Worker, Role::Control),
@@ -73,8 +73,8 @@ fn nodes_link_at_each_step_unless_they_are_two_steps_apart() {
         let (dialler, acceptor) = (node("media", "d", from), node("media", "a", to));
         let linked = [0, 1, 2].map(|here| {
             [0, 1, 2].map(|there| {
-                let (has, its) = (change.credential(here, from), change.credential(there, to));
-                dial((&dialler, &has), (&acceptor, &its))
+                let (ours, theirs) = (rotation.credential(here, from), rotation.credential(there, to));
+                dial((&dialler, &ours), (&acceptor, &theirs))
             })
         });
         let expected = [
@@ -88,30 +88,35 @@ fn nodes_link_at_each_step_unless_they_are_two_steps_apart() {
 }
 
 #[test]
-fn a_login_counts_until_the_secret_that_has_signed_it_is_retired() {
-    let change = Change::new();
-    let (name, key) = (NodeId::new("night").unwrap(), PassportKey::generate(&SystemEntropy::new()));
-    let passport =
-        Passport::of_operator(PassportKind::Passport, name, key.public(), Rights::new(Right::Read));
-    let old = change.credential(0, Role::Control);
-    let signed = old.issue("media", &passport).unwrap();
+fn login_is_valid_until_its_signing_secret_is_retired() {
+    let rotation = Rotation::new();
+    let (name, key) = (NodeId::new("night").unwrap(), CertificateKey::generate(&SystemEntropy::new()));
+    let certificate = Certificate::of_operator(
+        CertificateKind::Passport,
+        name,
+        key.public(),
+        Permissions::new(OperatorRole::Read),
+    );
+    let old = rotation.credential(0, Role::Control);
+    let signed = old.issue("media", &certificate).unwrap();
     let login = Login::new("media", old.present_public(), signed, key, Vec::new()).unwrap();
-    let lets_in = [0, 1, 2].map(|step| {
+    let admitted = [0, 1, 2].map(|step| {
         let (operator, control) = (node("media", "night", Role::Operator), node("media", "a", Role::Control));
-        let mut ends = Ends::of(&operator, &login, &control, change.credential(step, Role::Control));
+        let mut ends = Ends::between(&operator, &login, &control, rotation.credential(step, Role::Control));
         ends.acceptor.local.introduction.knows_passports = true;
         let (at_dialler, _) = ends.run(Ok(()));
         matches!(at_dialler.last(), Some(HandshakeEvent::Done(_)))
     });
-    assert_eq!(lets_in, [true, true, false]);
+    assert_eq!(admitted, [true, true, false]);
 }
 
 #[test]
-fn who_claims_more_than_an_older_credential_allows_is_told_so() {
-    let change = Change::new();
-    let worker = change.steps[0].present().worker_credential();
+fn role_claim_with_older_credential_is_reported_as_role_error() {
+    let rotation = Rotation::new();
+    let worker = rotation.steps[0].present().worker_credential();
     let (dialler, acceptor) = (node("media", "d", Role::Control), node("media", "a", Role::Control));
-    let both = change.credential(1, Role::Control);
-    let (_, at_acceptor) = Ends::of(&dialler, Credential::impostor(&worker), &acceptor, both).run(Ok(()));
+    let both = rotation.credential(1, Role::Control);
+    let (_, at_acceptor) =
+        Ends::between(&dialler, Credential::impostor(&worker), &acceptor, both).run(Ok(()));
     assert_eq!(failed(&at_acceptor), &HandshakeError::RoleNotProven { claimed: Role::Control });
 }

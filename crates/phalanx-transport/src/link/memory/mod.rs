@@ -38,15 +38,15 @@ impl Side {
 /// One end of an in-memory link. Streams share its handle, and the link closes when the link and all its
 /// streams are dropped.
 #[derive(Debug)]
-pub(crate) struct MemoryCarrier(Arc<Hold>);
+pub(crate) struct MemoryCarrier(Arc<Handle>);
 
 #[derive(Debug)]
-struct Hold {
+struct Handle {
     shared: Arc<Shared>,
     side: Side,
 }
 
-impl Drop for Hold {
+impl Drop for Handle {
     fn drop(&mut self) {
         self.shared.close(self.side, CloseReason::Dropped);
     }
@@ -55,25 +55,25 @@ impl Drop for Hold {
 #[derive(Debug)]
 struct Shared {
     closed: watch::Sender<Option<(Side, CloseReason)>>,
-    a: End,
-    b: End,
+    a: Inbox,
+    b: Inbox,
 }
 
 /// The streams and datagrams that have arrived at one end and have not been consumed yet.
 #[derive(Debug)]
-struct End {
+struct Inbox {
     arrivals: mpsc::Sender<Arrival>,
     arrived: tokio::sync::Mutex<mpsc::Receiver<Arrival>>,
     credit: Arc<Semaphore>,
     datagrams: Mutex<Datagrams>,
-    datagram_came: Notify,
+    datagram_ready: Notify,
 }
 
 #[derive(Debug)]
 struct Arrival {
     lane: Lane,
-    inward: Arc<Pipe>,
-    outward: Arc<Pipe>,
+    inbound: Arc<Pipe>,
+    outbound: Arc<Pipe>,
     permit: OwnedSemaphorePermit,
 }
 
@@ -86,7 +86,7 @@ struct Datagrams {
 /// The sending and receiving halves of an in-memory stream.
 pub(super) type Halves = (MemorySend, MemoryRecv);
 
-impl End {
+impl Inbox {
     fn new(streams_max: u16) -> Self {
         let (arrivals, arrived) = mpsc::channel(streams_max.into());
         Self {
@@ -94,13 +94,13 @@ impl End {
             arrived: tokio::sync::Mutex::new(arrived),
             credit: Arc::new(Semaphore::new(streams_max.into())),
             datagrams: Mutex::default(),
-            datagram_came: Notify::new(),
+            datagram_ready: Notify::new(),
         }
     }
 }
 
 impl Shared {
-    fn end(&self, side: Side) -> &End {
+    fn inbox(&self, side: Side) -> &Inbox {
         match side {
             Side::A => &self.a,
             Side::B => &self.b,
@@ -118,7 +118,7 @@ impl Shared {
     }
 }
 
-impl Hold {
+impl Handle {
     fn lost(&self) -> Option<LinkLost> {
         self.shared.closed.borrow().as_ref().map(|(side, reason)| match *side == self.side {
             true => LinkLost::ClosedHere(reason.clone()),
@@ -149,34 +149,35 @@ impl MemoryCarrier {
     pub(super) fn pair(streams_max: StreamsMax) -> (Self, Self) {
         let shared = Arc::new(Shared {
             closed: watch::Sender::new(None),
-            a: End::new(streams_max.theirs),
-            b: End::new(streams_max.ours),
+            a: Inbox::new(streams_max.theirs),
+            b: Inbox::new(streams_max.ours),
         });
-        let end = |side| Self(Arc::new(Hold { shared: shared.clone(), side }));
+        let end = |side| Self(Arc::new(Handle { shared: shared.clone(), side }));
         (end(Side::A), end(Side::B))
     }
 
-    fn here(&self) -> &End {
-        self.0.shared.end(self.0.side)
+    fn local_inbox(&self) -> &Inbox {
+        self.0.shared.inbox(self.0.side)
     }
 
-    fn there(&self) -> &End {
-        self.0.shared.end(self.0.side.other())
+    fn peer_inbox(&self) -> &Inbox {
+        self.0.shared.inbox(self.0.side.other())
     }
 
     pub(super) async fn open(&self, lane: Lane) -> Result<Halves, LinkLost> {
         if let Some(lost) = self.0.lost() {
             return Err(lost);
         }
-        let credit = self.there().credit.clone();
+        let credit = self.peer_inbox().credit.clone();
         let gone = || LinkLost::ClosedHere(CloseReason::Dropped);
         // The semaphore and the channel are never closed, because `shared` holds both ends of each.
         let permit = self.0.unless_lost(credit.acquire_owned()).await?.map_err(|_| gone())?;
-        let (inward, outward) = (Arc::new(Pipe::default()), Arc::new(Pipe::default()));
-        let arrival = Arrival { lane, inward: outward.clone(), outward: inward.clone(), permit };
+        let (inbound, outbound) = (Arc::new(Pipe::default()), Arc::new(Pipe::default()));
+        let arrival = Arrival { lane, inbound: outbound.clone(), outbound: inbound.clone(), permit };
         // The channel has capacity, because it has one slot per permit.
-        self.there().arrivals.try_send(arrival).map_err(|_| gone())?;
-        let (send, recv) = (MemorySend::new(outward, &self.0, None), MemoryRecv::new(inward, &self.0, None));
+        self.peer_inbox().arrivals.try_send(arrival).map_err(|_| gone())?;
+        let (send, recv) =
+            (MemorySend::new(outbound, &self.0, None), MemoryRecv::new(inbound, &self.0, None));
         Ok((send, recv))
     }
 
@@ -184,15 +185,15 @@ impl MemoryCarrier {
         // Streams that arrived before the link was lost are still accepted.
         let arrived = tokio::select! {
             biased;
-            arrived = async { self.here().arrived.lock().await.recv().await } => arrived,
+            arrived = async { self.local_inbox().arrived.lock().await.recv().await } => arrived,
             lost = self.0.closed() => return Err(lost),
         };
-        let Some(Arrival { lane, inward, outward, permit }) = arrived else {
+        let Some(Arrival { lane, inbound, outbound, permit }) = arrived else {
             return Err(LinkLost::ClosedHere(CloseReason::Dropped));
         };
         let permit = Arc::new(permit);
-        let send = MemorySend::new(outward, &self.0, Some(permit.clone()));
-        Ok((lane, (send, MemoryRecv::new(inward, &self.0, Some(permit)))))
+        let send = MemorySend::new(outbound, &self.0, Some(permit.clone()));
+        Ok((lane, (send, MemoryRecv::new(inbound, &self.0, Some(permit)))))
     }
 
     pub(super) fn send_datagram(&self, datagram: Bytes) -> Result<(), DatagramError> {
@@ -206,8 +207,8 @@ impl MemoryCarrier {
         if bytes == 0 {
             return Ok(());
         }
-        let end = self.there();
-        let mut datagrams = lock(&end.datagrams);
+        let inbox = self.peer_inbox();
+        let mut datagrams = lock(&inbox.datagrams);
         datagrams.bytes += bytes;
         datagrams.queue.push_back(datagram);
         while datagrams.bytes > DATAGRAM_BUFFER_BYTES {
@@ -215,7 +216,7 @@ impl MemoryCarrier {
             datagrams.bytes -= oldest.len();
         }
         drop(datagrams);
-        end.datagram_came.notify_one();
+        inbox.datagram_ready.notify_one();
         Ok(())
     }
 
@@ -224,17 +225,17 @@ impl MemoryCarrier {
             if let Some(datagram) = self.take_datagram() {
                 return Ok(datagram);
             }
-            self.0.unless_lost(self.here().datagram_came.notified()).await?;
+            self.0.unless_lost(self.local_inbox().datagram_ready.notified()).await?;
         }
     }
 
     fn take_datagram(&self) -> Option<Bytes> {
-        let mut datagrams = lock(&self.here().datagrams);
+        let mut datagrams = lock(&self.local_inbox().datagrams);
         let datagram = datagrams.queue.pop_front()?;
         datagrams.bytes -= datagram.len();
         if !datagrams.queue.is_empty() {
             // Several datagrams may have woken only one receiver, so wake the next.
-            self.here().datagram_came.notify_one();
+            self.local_inbox().datagram_ready.notify_one();
         }
         Some(datagram)
     }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use tokio::sync::{Notify, OwnedSemaphorePermit};
 
-use super::{Hold, lock};
+use super::{Handle, lock};
 use crate::link_error::StreamError;
 
 /// The maximum number of unread bytes that a stream buffers.
@@ -39,25 +39,29 @@ enum PipeEnd {
 #[derive(Debug)]
 pub(in crate::link) struct MemorySend {
     pipe: Arc<Pipe>,
-    hold: Arc<Hold>,
+    handle: Arc<Handle>,
     _credit: Option<Arc<OwnedSemaphorePermit>>,
 }
 
 impl MemorySend {
-    pub(super) fn new(pipe: Arc<Pipe>, hold: &Arc<Hold>, credit: Option<Arc<OwnedSemaphorePermit>>) -> Self {
-        Self { pipe, hold: hold.clone(), _credit: credit }
+    pub(super) fn new(
+        pipe: Arc<Pipe>,
+        handle: &Arc<Handle>,
+        credit: Option<Arc<OwnedSemaphorePermit>>,
+    ) -> Self {
+        Self { pipe, handle: handle.clone(), _credit: credit }
     }
 
     /// Moves as much of `chunks` into the pipe as fits. Waits while the pipe is full.
     pub(in crate::link) async fn write(&mut self, chunks: &mut VecDeque<Bytes>) -> Result<(), StreamError> {
         loop {
-            if let Some(lost) = self.hold.lost() {
+            if let Some(lost) = self.handle.lost() {
                 return Err(StreamError::Link(lost));
             }
             if self.try_write(chunks)? {
                 return Ok(());
             }
-            self.hold.unless_lost(self.pipe.writable.notified()).await.map_err(StreamError::Link)?;
+            self.handle.unless_lost(self.pipe.writable.notified()).await.map_err(StreamError::Link)?;
         }
     }
 
@@ -73,9 +77,9 @@ impl MemorySend {
             return Ok(false);
         }
         while let Some(mut chunk) = chunks.pop_front() {
-            let room = STREAM_BYTES_MAX - state.bytes;
-            if chunk.len() > room {
-                let piece = chunk.split_to(room);
+            let free_bytes = STREAM_BYTES_MAX - state.bytes;
+            if chunk.len() > free_bytes {
+                let piece = chunk.split_to(free_bytes);
                 chunks.push_front(chunk);
                 chunk = piece;
             }
@@ -119,13 +123,17 @@ impl MemorySend {
 #[derive(Debug)]
 pub(in crate::link) struct MemoryRecv {
     pipe: Arc<Pipe>,
-    hold: Arc<Hold>,
+    handle: Arc<Handle>,
     _credit: Option<Arc<OwnedSemaphorePermit>>,
 }
 
 impl MemoryRecv {
-    pub(super) fn new(pipe: Arc<Pipe>, hold: &Arc<Hold>, credit: Option<Arc<OwnedSemaphorePermit>>) -> Self {
-        Self { pipe, hold: hold.clone(), _credit: credit }
+    pub(super) fn new(
+        pipe: Arc<Pipe>,
+        handle: &Arc<Handle>,
+        credit: Option<Arc<OwnedSemaphorePermit>>,
+    ) -> Self {
+        Self { pipe, handle: handle.clone(), _credit: credit }
     }
 
     /// Returns the next chunk, or `None` at the end of the stream. Data that arrived before the link was lost
@@ -135,7 +143,7 @@ impl MemoryRecv {
             if let Some(outcome) = self.try_read() {
                 return outcome;
             }
-            self.hold.unless_lost(self.pipe.readable.notified()).await.map_err(StreamError::Link)?;
+            self.handle.unless_lost(self.pipe.readable.notified()).await.map_err(StreamError::Link)?;
         }
     }
 

@@ -36,16 +36,16 @@ impl Lanes {
         }))
     }
 
-    fn of(&mut self, lane: Lane) -> &mut Queue {
+    fn queue_mut(&mut self, lane: Lane) -> &mut Queue {
         &mut self.0[rank(lane)]
     }
 
     pub(super) fn push(&mut self, lane: Lane, stream: u64) {
-        self.of(lane).ready.push_back(stream);
+        self.queue_mut(lane).ready.push_back(stream);
     }
 
     pub(super) fn remove(&mut self, lane: Lane, stream: u64) {
-        self.of(lane).ready.retain(|ready| *ready != stream);
+        self.queue_mut(lane).ready.retain(|ready| *ready != stream);
     }
 
     pub(super) fn send_credit(&self, lane: Lane) -> u64 {
@@ -55,22 +55,22 @@ impl Lanes {
     /// Returns the lane that may send now: a starved lane if there is one, otherwise the highest-priority
     /// lane with at least the priority of `least`.
     pub(super) fn next_lane(&self, least: Lane) -> Option<Lane> {
-        let may = |lane: &Lane| {
+        let can_send = |lane: &Lane| {
             let queue = &self.0[rank(*lane)];
             !queue.ready.is_empty() && queue.send_credit > 0
         };
-        let overdue = |lane: &Lane| may(lane) && self.0[rank(*lane)].passed >= PASSED_BYTES_MAX;
-        let most_urgent = || Lane::ALL.into_iter().filter(|lane| rank(*lane) <= rank(least)).find(may);
+        let overdue = |lane: &Lane| can_send(lane) && self.0[rank(*lane)].passed >= PASSED_BYTES_MAX;
+        let most_urgent = || Lane::ALL.into_iter().filter(|lane| rank(*lane) <= rank(least)).find(can_send);
         Lane::ALL.into_iter().find(overdue).or_else(most_urgent)
     }
 
     pub(super) fn pop(&mut self, lane: Lane) -> Option<u64> {
-        self.of(lane).ready.pop_front()
+        self.queue_mut(lane).ready.pop_front()
     }
 
     /// Records that `bytes` bytes were sent on `lane`. `bytes` must not exceed the lane's credit.
     pub(super) fn sent(&mut self, lane: Lane, bytes: u64) {
-        let queue = self.of(lane);
+        let queue = self.queue_mut(lane);
         queue.send_credit -= bytes;
         queue.passed = 0;
         self.passed(rank(lane) + 1, bytes);
@@ -88,7 +88,7 @@ impl Lanes {
     /// Adds send credit from the peer. Returns `false` if the credit now exceeds the lane's window.
     #[must_use]
     pub(super) fn add_send_credit(&mut self, lane: Lane, bytes: u32) -> bool {
-        let queue = self.of(lane);
+        let queue = self.queue_mut(lane);
         queue.send_credit += u64::from(bytes);
         queue.send_credit <= u64::from(lane_window(lane))
     }
@@ -96,7 +96,7 @@ impl Lanes {
     /// Records that `bytes` bytes arrived on `lane`. Returns `false` if the peer did not have enough credit.
     #[must_use]
     pub(super) fn received(&mut self, lane: Lane, bytes: u64) -> bool {
-        let queue = self.of(lane);
+        let queue = self.queue_mut(lane);
         let left = queue.receive_credit.checked_sub(bytes);
         queue.receive_credit = left.unwrap_or(0);
         left.is_some()
@@ -104,16 +104,16 @@ impl Lanes {
 
     /// Records that `bytes` bytes of `lane` were read or discarded.
     pub(super) fn read(&mut self, lane: Lane, bytes: u32) {
-        let queue = self.of(lane);
+        let queue = self.queue_mut(lane);
         queue.grant = queue.grant.saturating_add(bytes);
     }
 
     /// Returns credit to grant to the peer, for a lane on which at least `1 / divisor` of the window has been
     /// read. The credit takes effect immediately.
-    pub(super) fn take_grant(&mut self, part: u32) -> Option<(Lane, u32)> {
-        let due = |lane: &Lane| self.0[rank(*lane)].grant >= lane_window(*lane) / part;
+    pub(super) fn take_grant(&mut self, divisor: u32) -> Option<(Lane, u32)> {
+        let due = |lane: &Lane| self.0[rank(*lane)].grant >= lane_window(*lane) / divisor;
         let lane = Lane::ALL.into_iter().find(due)?;
-        let queue = self.of(lane);
+        let queue = self.queue_mut(lane);
         let grant = std::mem::take(&mut queue.grant);
         queue.receive_credit += u64::from(grant);
         Some((lane, grant))

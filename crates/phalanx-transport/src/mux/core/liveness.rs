@@ -10,7 +10,7 @@ use crate::mux::wire::{PING, PONG, Transmit};
 pub(super) struct Liveness {
     idle_timeout: Duration,
     keep_alive_interval: Duration,
-    heard_at: Instant,
+    received_at: Instant,
     pinged_at: Instant,
     /// The number of pings sent, which is also the number of the latest ping.
     pings: u64,
@@ -30,7 +30,7 @@ impl Liveness {
         Self {
             idle_timeout,
             keep_alive_interval,
-            heard_at: now,
+            received_at: now,
             pinged_at: now,
             pings: 0,
             answered: 0,
@@ -41,8 +41,8 @@ impl Liveness {
         }
     }
 
-    pub(super) fn heard(&mut self, now: Instant) {
-        self.heard_at = now;
+    pub(super) fn record_activity(&mut self, now: Instant) {
+        self.received_at = now;
     }
 
     pub(super) fn handle_ping(&mut self, number: u64) {
@@ -72,11 +72,11 @@ impl Liveness {
     }
 
     fn idle_at(&self) -> Instant {
-        self.heard_at + self.idle_timeout
+        self.received_at + self.idle_timeout
     }
 
     fn ping_at(&self) -> Instant {
-        self.heard_at.max(self.pinged_at) + self.keep_alive_interval
+        self.received_at.max(self.pinged_at) + self.keep_alive_interval
     }
 
     pub(super) fn poll_timeout(&self) -> Instant {
@@ -103,7 +103,7 @@ impl Liveness {
     }
 
     /// Makes a ping due immediately.
-    pub(super) fn ask(&mut self) {
+    pub(super) fn request_ping(&mut self) {
         self.is_ping_due = true;
     }
 

@@ -3,7 +3,7 @@
 
 mod lanes;
 mod liveness;
-mod receiving;
+mod receive;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -16,7 +16,7 @@ use phalanx_base::Lane;
 use tokio::time::Instant;
 
 use super::datagrams::Datagrams;
-use super::windows::{GRANT_PART, rank};
+use super::windows::{GRANT_DIVISOR, rank};
 use super::wire::{CHUNK_BYTES_MAX, Decoder, RESET, STOP, STREAM_CREDIT, Transmit, Violation};
 use crate::close::{CloseReason, LinkLost};
 use crate::handshake::End;
@@ -41,7 +41,7 @@ pub(crate) enum Event {
     Stopped { stream: u64, code: u32 },
     /// Both halves of a stream have ended, and no more events follow for it. If this end opened the stream,
     /// another may now be opened.
-    Over { stream: u64, is_ours: bool },
+    Closed { stream: u64, is_ours: bool },
     /// A datagram has arrived.
     Datagram(Bytes),
     /// The peer has received all data written before the flush.
@@ -63,7 +63,7 @@ pub(crate) struct CoreConfig {
 enum Flush {
     Idle,
     /// A flush was requested. A ping will be sent after all queued data.
-    Wanted,
+    Requested,
     /// The ping with this number was sent after all data, and its reply completes the flush.
     Sent(u64),
 }
@@ -93,8 +93,8 @@ pub(crate) struct Core {
     decoder: Decoder,
     events: VecDeque<Event>,
     /// The close frame that has yet to be sent to the peer.
-    farewell: Option<Transmit>,
-    is_over: bool,
+    close_frame: Option<Transmit>,
+    is_closed: bool,
     violation: Option<Violation>,
 }
 
@@ -120,8 +120,8 @@ impl Core {
             flush: Flush::Idle,
             decoder: Decoder::default(),
             events: VecDeque::new(),
-            farewell: None,
-            is_over: false,
+            close_frame: None,
+            is_closed: false,
             violation: None,
         }
     }
@@ -129,14 +129,14 @@ impl Core {
     /// Opens a stream and returns its ID. Returns `None` if the peer's stream limit is reached or the link is
     /// closed.
     pub(crate) fn handle_open(&mut self, lane: Lane) -> Option<u64> {
-        if self.open_ours >= self.config.streams_max.ours || self.is_over {
+        if self.open_ours >= self.config.streams_max.ours || self.is_closed {
             return None;
         }
         let id = self.next_ours;
         self.next_ours += 2;
         self.open_ours += 1;
         self.streams.insert(id, Stream::new(lane, true));
-        self.settle(id);
+        self.update_stream(id);
         Some(id)
     }
 
@@ -148,7 +148,7 @@ impl Core {
         };
         stream.queued += bytes as u64;
         self.queued += bytes as u64;
-        self.settle(id);
+        self.update_stream(id);
     }
 
     /// Finishes the stream `id` once its queued data has been sent.
@@ -157,7 +157,7 @@ impl Core {
             && stream.sending == SendState::Open
         {
             stream.sending = SendState::Finishing;
-            self.settle(id);
+            self.update_stream(id);
         }
     }
 
@@ -171,7 +171,7 @@ impl Core {
             if std::mem::take(&mut stream.is_ready) {
                 self.lanes.remove(stream.lane, id);
             }
-            self.settle(id);
+            self.update_stream(id);
         }
     }
 
@@ -180,9 +180,9 @@ impl Core {
         if let Some(stream) = self.streams.get_mut(&id)
             && stream.receiving == ReceiveState::Open
         {
-            stream.receiving = ReceiveState::Unwanted;
+            stream.receiving = ReceiveState::Stopped;
             stream.stop = Some(code);
-            self.settle(id);
+            self.update_stream(id);
         }
     }
 
@@ -191,7 +191,7 @@ impl Core {
     pub(crate) fn handle_read(&mut self, id: u64, bytes: u32) {
         if let Some(stream) = self.streams.get_mut(&id) {
             stream.grant = stream.grant.saturating_add(bytes);
-            self.settle(id);
+            self.update_stream(id);
         }
     }
 
@@ -202,35 +202,35 @@ impl Core {
 
     /// Queues a datagram. If the queue is full, the oldest ones are dropped.
     pub(crate) fn handle_datagram(&mut self, datagram: Bytes) {
-        if !self.is_over {
+        if !self.is_closed {
             self.datagrams.push(datagram);
         }
     }
 
     /// Requests an [`Event::Flushed`] once the peer has received everything written so far.
     pub(crate) fn handle_flush(&mut self) {
-        self.flush = Flush::Wanted;
+        self.flush = Flush::Requested;
     }
 
     /// Closes the link. Only the close frame is sent after this.
     pub(crate) fn handle_close(&mut self, reason: &CloseReason) {
-        if !self.is_over {
+        if !self.is_closed {
             let (code, detail) = reason.encode();
-            self.farewell = Some(Transmit::close(code, detail));
+            self.close_frame = Some(Transmit::close(code, detail));
             self.end(LinkLost::ClosedHere(reason.clone()));
         }
     }
 
     /// Advances the keep-alive and idle timers to `now`.
     pub(crate) fn handle_timeout(&mut self, now: Instant) {
-        if !self.is_over && !self.liveness.handle_timeout(now) {
+        if !self.is_closed && !self.liveness.handle_timeout(now) {
             self.end(LinkLost::TimedOut);
         }
     }
 
     /// Returns when to call [`handle_timeout`](Self::handle_timeout) next, or `None` once the link is closed.
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
-        (!self.is_over).then(|| self.liveness.poll_timeout())
+        (!self.is_closed).then(|| self.liveness.poll_timeout())
     }
 
     /// Returns the next event for the driver.
@@ -241,8 +241,8 @@ impl Core {
     /// Returns the next frame to send. If it is a data frame, the driver must write the stream's bytes
     /// directly after it.
     pub(crate) fn poll_transmit(&mut self, now: Instant) -> Option<Transmit> {
-        if self.is_over {
-            return self.farewell.take();
+        if self.is_closed {
+            return self.close_frame.take();
         }
         if let Some(transmit) = self.liveness.poll_transmit(now) {
             return Some(transmit);
@@ -250,7 +250,7 @@ impl Core {
         if let Some(transmit) = self.urgent_frame() {
             return Some(transmit);
         }
-        if let Some((lane, bytes)) = self.lanes.take_grant(GRANT_PART) {
+        if let Some((lane, bytes)) = self.lanes.take_grant(GRANT_DIVISOR) {
             return Some(Transmit::lane_credit(lane.code(), bytes));
         }
         if let Some(transmit) = self.data_frame(Lane::Control) {
@@ -268,7 +268,7 @@ impl Core {
 
     /// Returns the ping that marks the end of a requested flush, once all queued data has been sent.
     fn flush_frame(&mut self, now: Instant) -> Option<Transmit> {
-        if self.flush != Flush::Wanted || self.queued > 0 {
+        if self.flush != Flush::Requested || self.queued > 0 {
             return None;
         }
         let (number, transmit) = self.liveness.ping(now);
@@ -277,8 +277,8 @@ impl Core {
     }
 
     /// Sends a ping as soon as possible. The reply shows in [`answered`](Self::answered).
-    pub(crate) fn handle_ask(&mut self) {
-        self.liveness.ask();
+    pub(crate) fn request_ping(&mut self) {
+        self.liveness.request_ping();
     }
 
     /// Returns the number of the latest ping that the peer has answered.
@@ -298,18 +298,18 @@ impl Core {
 
     /// Returns whether the link is closed. [`poll_transmit`](Self::poll_transmit) may still return the close
     /// frame.
-    pub(crate) fn is_over(&self) -> bool {
-        self.is_over
+    pub(crate) fn is_closed(&self) -> bool {
+        self.is_closed
     }
 
     fn end(&mut self, lost: LinkLost) {
-        self.is_over = true;
+        self.is_closed = true;
         self.streams.clear();
         self.events.push_back(Event::Lost(lost));
     }
 
     /// Adds a changed stream to the send queues that it belongs in, or removes it if both halves have ended.
-    fn settle(&mut self, id: u64) {
+    fn update_stream(&mut self, id: u64) {
         let Some(stream) = self.streams.get_mut(&id) else { return };
         if !stream.is_urgent && stream.has_urgent() {
             stream.is_urgent = true;
@@ -319,14 +319,14 @@ impl Core {
             stream.is_ready = true;
             self.lanes.push(stream.lane, id);
         }
-        if stream.is_over() {
+        if stream.is_closed() {
             let is_ours = stream.is_ours;
             self.streams.remove(&id);
             match is_ours {
                 true => self.open_ours -= 1,
                 false => self.open_theirs -= 1,
             }
-            self.events.push_back(Event::Over { stream: id, is_ours });
+            self.events.push_back(Event::Closed { stream: id, is_ours });
         }
     }
 
@@ -336,8 +336,8 @@ impl Core {
         while let Some(id) = self.urgent.pop_front() {
             let Some(stream) = self.streams.get_mut(&id) else { continue };
             stream.is_urgent = false;
-            let transmit = say_urgent(id, stream);
-            self.settle(id);
+            let transmit = next_control_frame(id, stream);
+            self.update_stream(id);
             if transmit.is_some() {
                 return transmit;
             }
@@ -361,7 +361,7 @@ impl Core {
             stream.send_credit -= bytes;
             self.queued -= bytes;
             self.lanes.sent(lane, bytes);
-            self.settle(id);
+            self.update_stream(id);
             return Some(Transmit::data(id, bytes as usize));
         }
         None
@@ -369,7 +369,7 @@ impl Core {
 }
 
 /// Returns the next control frame of a stream. The open frame always comes first.
-fn say_urgent(id: u64, stream: &mut Stream) -> Option<Transmit> {
+fn next_control_frame(id: u64, stream: &mut Stream) -> Option<Transmit> {
     if std::mem::take(&mut stream.is_new) {
         return Some(Transmit::open(id, stream.lane.code()));
     }
@@ -378,16 +378,16 @@ fn say_urgent(id: u64, stream: &mut Stream) -> Option<Transmit> {
     }
     match stream.sending {
         SendState::Resetting(code) => {
-            stream.sending = SendState::Over;
+            stream.sending = SendState::Closed;
             return Some(Transmit::number(RESET, id, code));
         }
         SendState::Finishing if stream.queued == 0 => {
-            stream.sending = SendState::Over;
+            stream.sending = SendState::Closed;
             return Some(Transmit::finish(id));
         }
-        SendState::Open | SendState::Finishing | SendState::Over => {}
+        SendState::Open | SendState::Finishing | SendState::Closed => {}
     }
-    if !stream.grants() {
+    if !stream.has_grant() {
         return None;
     }
     let grant = std::mem::take(&mut stream.grant);

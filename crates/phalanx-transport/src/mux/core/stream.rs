@@ -13,7 +13,7 @@ pub(super) enum SendState {
     /// The stream was reset with this code, and the reset frame has not been sent yet.
     Resetting(u32),
     /// The finish or reset frame has been sent.
-    Over,
+    Closed,
 }
 
 /// The state of a stream's receiving half.
@@ -21,9 +21,9 @@ pub(super) enum SendState {
 pub(super) enum ReceiveState {
     Open,
     /// The application has stopped reading, so incoming data is discarded.
-    Unwanted,
+    Stopped,
     /// The peer's finish or reset frame has arrived.
-    Over,
+    Closed,
 }
 
 #[derive(Debug)]
@@ -84,18 +84,18 @@ impl Stream {
         let ends = match self.sending {
             SendState::Finishing => self.queued == 0,
             SendState::Resetting(_) => true,
-            SendState::Open | SendState::Over => false,
+            SendState::Open | SendState::Closed => false,
         };
-        self.is_new || self.stop.is_some() || ends || self.grants()
+        self.is_new || self.stop.is_some() || ends || self.has_grant()
     }
 
     /// Returns whether there is credit to grant. The peer needs none after it has ended the stream.
-    pub(super) fn grants(&self) -> bool {
+    pub(super) fn has_grant(&self) -> bool {
         self.grant > 0 && self.receiving == ReceiveState::Open
     }
 
     /// Returns whether both halves have ended and no control frame remains to be sent.
-    pub(super) fn is_over(&self) -> bool {
-        self.sending == SendState::Over && self.receiving == ReceiveState::Over && self.stop.is_none()
+    pub(super) fn is_closed(&self) -> bool {
+        self.sending == SendState::Closed && self.receiving == ReceiveState::Closed && self.stop.is_none()
     }
 }

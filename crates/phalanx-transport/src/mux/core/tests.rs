@@ -41,7 +41,7 @@ struct Half {
     received: u64,
     unread: u64,
     has_end: bool,
-    is_unwanted: bool,
+    stopped_reading: bool,
 }
 
 struct Node {
@@ -98,7 +98,7 @@ impl Node {
             }
             Event::Data { stream, bytes } => {
                 let half = self.halves.get_mut(&stream).unwrap();
-                assert!(!half.has_end && !half.is_unwanted);
+                assert!(!half.has_end && !half.stopped_reading);
                 for byte in &bytes {
                     assert_eq!(*byte, byte_at(stream, from, half.received), "out of order");
                     half.received += 1;
@@ -113,14 +113,14 @@ impl Node {
                 self.halves.get_mut(&stream).unwrap().is_stopped = true;
                 self.core.handle_reset(stream, code);
             }
-            Event::Over { .. } => {}
+            Event::Closed { .. } => {}
             Event::Datagram(_) => self.datagrams += 1,
             Event::Flushed => self.is_flushed = true,
             Event::Lost(lost) => panic!("{lost}, {:?}", self.core.violation()),
         }
         for lane in Lane::ALL {
-            let of_lane = self.halves.values().filter(|half| half.lane == Some(lane));
-            let unread: u64 = of_lane.map(|half| half.unread).sum();
+            let lane_halves = self.halves.values().filter(|half| half.lane == Some(lane));
+            let unread: u64 = lane_halves.map(|half| half.unread).sum();
             assert!(
                 unread <= u64::from(lane_window(lane)),
                 "{unread} unread bytes exceed the window of {lane:?}"
@@ -133,8 +133,8 @@ impl Node {
         if self.halves.is_empty() {
             return None;
         }
-        let place = which.index(self.halves.len());
-        self.halves.iter_mut().nth(place).map(|(id, half)| (*id, half))
+        let index = which.index(self.halves.len());
+        self.halves.iter_mut().nth(index).map(|(id, half)| (*id, half))
     }
 
     fn read(&mut self, which: prop::sample::Index) {
@@ -173,7 +173,7 @@ impl Node {
             }
             Action::Stop(which) => {
                 if let Some((id, half)) = self.pick(which) {
-                    half.is_unwanted = true;
+                    half.stopped_reading = true;
                     let (lane, unread) = (half.lane.unwrap(), std::mem::take(&mut half.unread));
                     self.core.handle_lane_read(lane, unread as u32);
                     self.core.handle_stop(id, 0);
@@ -222,7 +222,7 @@ fn steps() -> impl Strategy<Value = Vec<(bool, Action, usize)>> {
 }
 
 /// Delivers everything that `from` has to send, and lets `to` read it.
-fn pass_on(from: &mut Node, to: &mut Node) {
+fn deliver(from: &mut Node, to: &mut Node) {
     from.transmit(usize::MAX);
     to.receive(from, usize::MAX);
     for (id, half) in &mut to.halves {
@@ -237,8 +237,8 @@ fn drain(a: &mut Node, b: &mut Node) {
     a.core.handle_flush();
     b.core.handle_flush();
     for _ in 0..10_000 {
-        pass_on(a, b);
-        pass_on(b, a);
+        deliver(a, b);
+        deliver(b, a);
         if a.is_flushed && b.is_flushed && a.wire.is_empty() && b.wire.is_empty() {
             return;
         }
@@ -252,7 +252,7 @@ proptest! {
     /// Every stream arrives in order, and completely unless it was reset or stopped. Neither end reports a
     /// violation.
     #[test]
-    fn streams_arrive_in_order_and_whole(steps in steps()) {
+    fn streams_arrive_complete_and_in_order(steps in steps()) {
         let (mut a, mut b) = (Node::new(End::Dialler), Node::new(End::Acceptor));
         for (at_a, action, bytes) in &steps {
             let (actor, other) = if *at_a { (&mut a, &mut b) } else { (&mut b, &mut a) };
@@ -266,7 +266,7 @@ proptest! {
                 let Some(theirs) = to.halves.get(id) else { panic!("stream {id} never arrived") };
                 prop_assert_eq!(half.lane, theirs.lane);
                 prop_assert!(theirs.received <= half.sent);
-                if !half.is_reset && !half.is_stopped && !theirs.is_unwanted {
+                if !half.is_reset && !half.is_stopped && !theirs.stopped_reading {
                     prop_assert_eq!(theirs.received, half.written, "stream {}", id);
                     prop_assert_eq!(theirs.has_end, half.is_finished);
                 }
@@ -287,7 +287,7 @@ proptest! {
 
     /// Arbitrary frames from a peer neither exceed this end's memory limits nor cause a panic.
     #[test]
-    fn a_hostile_peer_is_bounded(
+    fn hostile_peer_cannot_exceed_limits(
         frames in proptest::collection::vec((0..14_u8, 0..12_u64, 0..40_usize, any::<u8>()), 0..300),
         piece in 1..200_usize,
     ) {
@@ -305,7 +305,7 @@ proptest! {
             };
             wire.extend(Header { kind, stream, bytes }.encode());
             // Use small values, so that credits and lanes are often valid.
-            wire.extend((0..bytes).map(|place| if place == 0 { fill % 6 } else { 0 }));
+            wire.extend((0..bytes).map(|index| if index == 0 { fill % 6 } else { 0 }));
         }
         for piece in wire.chunks(piece) {
             core.handle_bytes(Instant::now(), Bytes::copy_from_slice(piece));
@@ -315,9 +315,9 @@ proptest! {
         }
         if let Some(violation) = core.violation() {
             prop_assert!(!violation.to_string().is_empty());
-            prop_assert!(core.is_over());
-            let told = core.poll_transmit(Instant::now()).expect("a close frame is sent to the peer");
-            prop_assert_eq!(told.head()[0], crate::mux::wire::CLOSE);
+            prop_assert!(core.is_closed());
+            let close_frame = core.poll_transmit(Instant::now()).expect("a close frame is sent to the peer");
+            prop_assert_eq!(close_frame.head()[0], crate::mux::wire::CLOSE);
             prop_assert_eq!(core.poll_transmit(Instant::now()), None, "nothing follows the close frame");
         }
         let mut frames = 0;
@@ -352,7 +352,7 @@ fn next_data(core: &mut Core) -> (u64, usize) {
 }
 
 #[test]
-fn the_most_urgent_lane_goes_first_and_the_others_never_starve() {
+fn highest_priority_lane_goes_first_without_starving_others() {
     let (mut core, streams) = busy();
     let mut sent = BTreeMap::<Lane, usize>::new();
     for _ in 0..1_000 {
@@ -361,9 +361,9 @@ fn the_most_urgent_lane_goes_first_and_the_others_never_starve() {
         *sent.entry(lane).or_default() += bytes;
         // The peer reads immediately and returns the credit.
         let credit = Transmit::number(STREAM_CREDIT, stream, bytes as u32);
-        let of_lane = Transmit::lane_credit(lane.code(), bytes as u32);
+        let lane_credit = Transmit::lane_credit(lane.code(), bytes as u32);
         core.handle_bytes(Instant::now(), Bytes::copy_from_slice(credit.head()));
-        core.handle_bytes(Instant::now(), Bytes::copy_from_slice(of_lane.head()));
+        core.handle_bytes(Instant::now(), Bytes::copy_from_slice(lane_credit.head()));
         assert_eq!(core.violation(), None);
     }
     let total: usize = sent.values().sum();
@@ -375,7 +375,7 @@ fn the_most_urgent_lane_goes_first_and_the_others_never_starve() {
 }
 
 #[test]
-fn what_is_urgent_waits_for_one_piece_at_most() {
+fn control_data_waits_for_at_most_one_chunk() {
     let mut core = core(End::Dialler);
     let bulk = core.handle_open(Lane::Bulk).unwrap();
     core.handle_written(bulk, 1024 * 1024);
@@ -387,7 +387,7 @@ fn what_is_urgent_waits_for_one_piece_at_most() {
 }
 
 #[test]
-fn nobody_who_does_not_read_stops_another_lane() {
+fn unread_streams_are_limited_to_their_lane_window() {
     let mut core = core(End::Dialler);
     let streams: Vec<_> = (0..4).map(|_| core.handle_open(Lane::Bulk).unwrap()).collect();
     for stream in streams {
@@ -403,7 +403,7 @@ fn nobody_who_does_not_read_stops_another_lane() {
 }
 
 #[test]
-fn silence_is_answered_by_a_ping_and_then_by_the_end() {
+fn idle_peer_is_pinged_and_then_times_out() {
     let start = Instant::now();
     let mut core = Core::new(start, End::Dialler, config());
     assert!(core.poll_transmit(start).is_some(), "the first ping measures the round trip");
@@ -413,12 +413,12 @@ fn silence_is_answered_by_a_ping_and_then_by_the_end() {
     core.handle_timeout(at);
     assert_eq!(core.poll_transmit(at).map(|ping| ping.head()[0]), Some(crate::mux::wire::PING));
     let answer = Transmit::ping(crate::mux::wire::PONG, 2);
-    let heard_at = at + Duration::from_millis(30);
-    core.handle_bytes(heard_at, Bytes::copy_from_slice(answer.head()));
-    assert_eq!(core.round_trip(), Some(heard_at - start));
-    let idle_at = heard_at + config().idle_timeout;
+    let answered_at = at + Duration::from_millis(30);
+    core.handle_bytes(answered_at, Bytes::copy_from_slice(answer.head()));
+    assert_eq!(core.round_trip(), Some(answered_at - start));
+    let idle_at = answered_at + config().idle_timeout;
     core.handle_timeout(idle_at - Duration::from_millis(1));
-    assert!(!core.is_over());
+    assert!(!core.is_closed());
     core.handle_timeout(idle_at);
     assert_eq!(core.poll_event(), Some(Event::Lost(LinkLost::TimedOut)));
     assert_eq!((core.poll_timeout(), core.poll_transmit(idle_at)), (None, None));
@@ -426,9 +426,9 @@ fn silence_is_answered_by_a_ping_and_then_by_the_end() {
 
 /// Otherwise a peer could open unlimited streams that the application never accepts.
 #[test]
-fn a_stream_that_was_given_up_keeps_its_place_until_somebody_knew_of_it() {
+fn aborted_stream_counts_against_limit_until_accepted() {
     let mut core = core(End::Acceptor);
-    let give_up = |core: &mut Core, stream| {
+    let open_and_abort = |core: &mut Core, stream| {
         for frame in [
             Transmit::open(stream, Lane::Control.code()),
             Transmit::number(STOP, stream, 3),
@@ -442,26 +442,26 @@ fn a_stream_that_was_given_up_keeps_its_place_until_somebody_knew_of_it() {
         }
         while core.poll_transmit(Instant::now()).is_some() {}
     };
-    for place in 0..STREAMS_MAX {
-        give_up(&mut core, 2 * u64::from(place) + 1);
+    for index in 0..STREAMS_MAX {
+        open_and_abort(&mut core, 2 * u64::from(index) + 1);
     }
     assert_eq!((core.violation(), core.open_theirs), (None, STREAMS_MAX));
     core.handle_reset(1, 3);
     while core.poll_transmit(Instant::now()).is_some() {}
-    give_up(&mut core, 2 * u64::from(STREAMS_MAX) + 1);
+    open_and_abort(&mut core, 2 * u64::from(STREAMS_MAX) + 1);
     assert_eq!(core.violation(), None, "one stream slot was freed");
-    give_up(&mut core, 2 * u64::from(STREAMS_MAX) + 3);
+    open_and_abort(&mut core, 2 * u64::from(STREAMS_MAX) + 3);
     assert_eq!(core.violation(), Some(Violation::TooManyStreams));
 }
 
 #[test]
-fn each_breach_has_its_name() {
+fn each_protocol_violation_is_identified() {
     let frame = |kind, stream, body: &[u8]| {
         [Header { kind, stream, bytes: body.len() }.encode().to_vec(), body.to_vec()].concat()
     };
     let open = |stream| frame(1, stream, &[Lane::Control.code()]);
     let window = crate::mux::windows::stream_window(Lane::Control) as usize;
-    let much: Vec<u8> = (0..=window / 16_000).flat_map(|_| frame(2, 1, &vec![0; 16_000])).collect();
+    let excess: Vec<u8> = (0..=window / 16_000).flat_map(|_| frame(2, 1, &vec![0; 16_000])).collect();
     for (bytes, violation) in [
         (open(3), Violation::BadOpen),
         (open(2), Violation::BadOpen),
@@ -472,7 +472,7 @@ fn each_breach_has_its_name() {
         (frame(5, 9, &[0; 4]), Violation::NoSuchStream),
         ([open(1), frame(3, 1, b""), frame(2, 1, b"x")].concat(), Violation::NoSuchStream),
         ([open(1), frame(3, 1, b""), frame(4, 1, &[0; 4])].concat(), Violation::NoSuchStream),
-        ([open(1), much].concat(), Violation::NoCredit),
+        ([open(1), excess].concat(), Violation::NoCredit),
         ([open(1), frame(6, 1, &[1, 0, 0, 0])].concat(), Violation::TooMuchCredit),
         (frame(7, 0, &[Lane::Bulk.code(), 1, 0, 0, 0]), Violation::TooMuchCredit),
         (frame(10, 0, &[9, 0, 0, 0, 0, 0, 0, 0]), Violation::NoSuchPing),
@@ -488,7 +488,7 @@ fn each_breach_has_its_name() {
 }
 
 #[test]
-fn a_lane_of_a_later_version_is_refused_and_the_link_lives_on() {
+fn stream_on_unknown_lane_is_refused_without_closing_the_link() {
     let mut core = core(End::Acceptor);
     let open = Header { kind: 1, stream: 1, bytes: 1 }.encode();
     let data = Header { kind: 2, stream: 1, bytes: 3 }.encode();
@@ -499,6 +499,6 @@ fn a_lane_of_a_later_version_is_refused_and_the_link_lives_on() {
     assert!(kinds.contains(&RESET) && kinds.contains(&STOP), "{kinds:?}");
     let reset = Transmit::number(RESET, 1, 0);
     core.handle_bytes(Instant::now(), Bytes::copy_from_slice(reset.head()));
-    assert_eq!(core.poll_event(), Some(Event::Over { stream: 1, is_ours: false }));
+    assert_eq!(core.poll_event(), Some(Event::Closed { stream: 1, is_ours: false }));
     assert_eq!((core.violation(), HEADER_BYTES), (None, 11));
 }

@@ -54,12 +54,12 @@ impl Kind {
 pub(super) struct Violation {
     /// The close status code (RFC 6455, section 7.4.1).
     pub(super) code: u16,
-    pub(super) what: &'static str,
+    pub(super) reason: &'static str,
 }
 
 /// Returns a violation with the status code 1002 (protocol error).
-pub(super) const fn forbidden(what: &'static str) -> Violation {
-    Violation { code: 1002, what }
+pub(super) const fn forbidden(reason: &'static str) -> Violation {
+    Violation { code: 1002, reason }
 }
 
 /// The key with which the payload of a client's frame is XORed.
@@ -123,7 +123,7 @@ impl Header {
             CLOSE => Kind::Close,
             PING => Kind::Ping,
             PONG => Kind::Pong,
-            TEXT => return Err(Violation { code: 1003, what: "send binary frames, not text" }),
+            TEXT => return Err(Violation { code: 1003, reason: "send binary frames, not text" }),
             _ => return Err(forbidden("unknown frame opcode")),
         };
         let is_final = first & FINAL != 0;
@@ -167,7 +167,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_header_is_read_as_it_was_written(
+        fn header_round_trips(
             kind in prop::sample::select(vec![Kind::Continuation, Kind::Binary, Kind::Close, Kind::Ping, Kind::Pong]),
             is_final: bool,
             length in prop_oneof![0_u64..200, 65_000_u64..66_000, 0..=i64::MAX as u64],
@@ -183,8 +183,8 @@ mod tests {
         }
 
         #[test]
-        fn a_mask_goes_on_where_it_ended(mask: [u8; 4], bytes: Vec<u8>, cut: prop::sample::Index) {
-            let expected: Vec<u8> = bytes.iter().enumerate().map(|(place, byte)| byte ^ mask[place % 4]).collect();
+        fn mask_continues_across_calls(mask: [u8; 4], bytes: Vec<u8>, cut: prop::sample::Index) {
+            let expected: Vec<u8> = bytes.iter().enumerate().map(|(index, byte)| byte ^ mask[index % 4]).collect();
             let (mut masked, mut mask) = (bytes.clone(), Mask(mask));
             let (begin, end) = masked.split_at_mut(cut.index(bytes.len() + 1));
             mask.apply(begin);

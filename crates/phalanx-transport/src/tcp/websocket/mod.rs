@@ -8,8 +8,8 @@
 //! `frame` encodes and parses headers, `decoder` decodes frames without I/O, `stream` performs the I/O, and
 //! `upgrade` handles the HTTP handshake.
 
+mod decoder;
 mod frame;
-mod incoming;
 mod stream;
 mod upgrade;
 
@@ -20,6 +20,6 @@ pub use stream::WebSocketStream;
 pub use upgrade::{UpgradeError, UpgradeRequest, refusal};
 pub(super) use upgrade::{accept, request};
 
-fn broken(why: &str) -> io::Error {
+fn protocol_error(why: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("WebSocket: {why}"))
 }

@@ -9,10 +9,10 @@ use bytes::{Buf as _, BytesMut};
 use phalanx_base::Entropy;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::broken;
+use super::decoder::{Decoder, Ended};
 use super::frame::{HEADER_BYTES_MAX, Header, Kind, Mask};
-use super::incoming::{Ended, Incoming};
-use crate::entropy::draw;
+use super::protocol_error;
+use crate::entropy::random_bytes;
 
 /// The maximum payload of one outgoing message.
 const MESSAGE_BYTES_MAX: usize = 64 * 1024;
@@ -31,7 +31,7 @@ pub(crate) enum Side {
 pub struct WebSocketStream<S> {
     inner: S,
     side: Side,
-    incoming: Incoming,
+    decoder: Decoder,
     /// The encoded frames that are waiting to be written.
     outgoing: BytesMut,
     /// Whether the write half is waiting for the connection. The connection wakes only one task, so the write
@@ -41,12 +41,12 @@ pub struct WebSocketStream<S> {
     must_answer: bool,
     is_closed: bool,
     /// Whether the peer's protocol violation has been reported.
-    is_broken: bool,
+    is_violated: bool,
 }
 
 impl<S> std::fmt::Debug for WebSocketStream<S> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("WebSocketStream").field("decoder", &self.incoming).finish_non_exhaustive()
+        f.debug_struct("WebSocketStream").field("decoder", &self.decoder).finish_non_exhaustive()
     }
 }
 
@@ -55,20 +55,20 @@ impl<S> WebSocketStream<S> {
     pub(crate) fn new(inner: S, side: Side) -> Self {
         Self {
             inner,
-            incoming: Incoming::new(matches!(side, Side::Server)),
+            decoder: Decoder::new(matches!(side, Side::Server)),
             side,
             outgoing: BytesMut::new(),
             writer_waits: false,
             must_answer: false,
             is_closed: false,
-            is_broken: false,
+            is_violated: false,
         }
     }
 
     /// Appends a frame with the first `length` bytes of `content` to the write buffer.
     fn push_frame<'a>(&mut self, kind: Kind, length: usize, content: impl Iterator<Item = &'a [u8]>) {
         let mask = match &self.side {
-            Side::Client(entropy) => Some(Mask(draw::<4>(&**entropy))),
+            Side::Client(entropy) => Some(Mask(random_bytes::<4>(&**entropy))),
             Side::Server => None,
         };
         self.outgoing.reserve(HEADER_BYTES_MAX + length);
@@ -84,9 +84,9 @@ impl<S> WebSocketStream<S> {
     }
 
     /// Appends a close frame with `code` and `reason`, unless one was already sent.
-    fn push_close(&mut self, code: &[u8], what: &str) {
+    fn push_close(&mut self, code: &[u8], reason: &str) {
         if !std::mem::replace(&mut self.is_closed, true) {
-            self.push_frame(Kind::Close, code.len() + what.len(), [code, what.as_bytes()].into_iter());
+            self.push_frame(Kind::Close, code.len() + reason.len(), [code, reason.as_bytes()].into_iter());
         }
     }
 }
@@ -103,7 +103,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocketStream<S> {
                 self.outgoing.advance(written);
             }
             self.outgoing = BytesMut::new();
-            match self.incoming.take_ping() {
+            match self.decoder.take_ping() {
                 Some(_) if self.is_closed => {}
                 Some(content) => {
                     self.push_frame(Kind::Pong, content.len(), std::iter::once(content.as_slice()));
@@ -119,7 +119,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocketStream<S> {
     }
 
     /// Sends the read half's pending replies, as far as the connection accepts them without waiting.
-    fn answer(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+    fn send_replies(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         if self.must_answer && !self.writer_waits {
             self.must_answer = match self.poll_drain_and_flush(cx) {
                 Poll::Ready(written) => written.map(|()| false)?,
@@ -132,23 +132,23 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocketStream<S> {
     /// Sends the close frame after the peer has closed or violated the protocol. Returns an error for a
     /// violation.
     fn end(&mut self, cx: &mut Context<'_>, ended: Ended) -> io::Result<()> {
-        let (code, what) = match ended {
+        let (code, reason) = match ended {
             // Echo the peer's status code.
             Ended::Closed(code) => (code, ""),
-            Ended::Broken(violation) => (Some(violation.code.to_be_bytes()), violation.what),
+            Ended::Violated(violation) => (Some(violation.code.to_be_bytes()), violation.reason),
         };
         if !self.is_closed {
-            self.push_close(code.as_ref().map_or(&[], |code| code.as_slice()), what);
+            self.push_close(code.as_ref().map_or(&[], |code| code.as_slice()), reason);
             self.must_answer = true;
         }
-        let answered = self.answer(cx);
-        if let Ended::Broken(violation) = ended {
-            self.is_broken = true;
+        let answered = self.send_replies(cx);
+        if let Ended::Violated(violation) = ended {
+            self.is_violated = true;
             if !self.must_answer {
                 // The close frame has been sent, and the peer is expected to close the connection.
                 let _ = Pin::new(&mut self.inner).poll_shutdown(cx);
             }
-            return Err(broken(violation.what));
+            return Err(protocol_error(violation.reason));
         }
         answered
     }
@@ -161,25 +161,29 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for WebSocketStream<S> {
         let this = self.get_mut();
         let begin = into.filled().len();
         while into.remaining() > 0 {
-            if let Some(ended) = this.incoming.ended()
-                && !this.is_broken
+            if let Some(ended) = this.decoder.ended()
+                && !this.is_violated
             {
                 return Poll::Ready(this.end(cx, ended));
             }
-            this.answer(cx)?;
+            this.send_replies(cx)?;
             // Read directly into the caller's buffer, then strip everything but the payload in place.
             ready!(Pin::new(&mut this.inner).poll_read(cx, into))?;
             let read = &mut into.filled_mut()[begin..];
-            let is_over = read.is_empty();
-            let kept = this.incoming.take(read);
+            let is_eof = read.is_empty();
+            let kept = this.decoder.decode(read);
             into.set_filled(begin + kept);
-            if is_over {
-                let is_told = this.is_broken;
-                return Poll::Ready(if is_told { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) });
+            if is_eof {
+                let is_reported = this.is_violated;
+                return Poll::Ready(if is_reported {
+                    Ok(())
+                } else {
+                    Err(io::ErrorKind::UnexpectedEof.into())
+                });
             }
-            this.must_answer |= this.incoming.has_ping();
+            this.must_answer |= this.decoder.has_ping();
             if kept > 0 {
-                this.answer(cx)?;
+                this.send_replies(cx)?;
                 break;
             }
         }
@@ -269,28 +273,28 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_breaks_the_rules_is_told_and_heard_out() {
+    async fn protocol_violation_is_reported_and_input_is_drained() {
         let (near, mut far) = duplex(100);
         let mut stream = WebSocketStream::new(near, Side::Server);
         far.write_all(b"\x81\x85\0\0\0\0hello").await.unwrap();
         let error = stream.read(&mut [0; 10]).await.unwrap_err();
         assert_eq!(error.to_string(), "WebSocket: send binary frames, not text");
-        let mut told = Vec::new();
-        far.read_to_end(&mut told).await.unwrap();
-        assert_eq!(told, b"\x88\x1e\x03\xebsend binary frames, not text");
-        let talks_on = async {
+        let mut sent_back = Vec::new();
+        far.read_to_end(&mut sent_back).await.unwrap();
+        assert_eq!(sent_back, b"\x88\x1e\x03\xebsend binary frames, not text");
+        let keep_sending = async {
             far.write_all(&[7; 1_000]).await.unwrap();
             drop(far);
         };
-        let mut room = [0; 10];
-        let ((), read) = tokio::join!(talks_on, stream.read(&mut room));
+        let mut buffer = [0; 10];
+        let ((), read) = tokio::join!(keep_sending, stream.read(&mut buffer));
         assert_eq!(read.unwrap(), 0);
         assert!(stream.write_all(b"more").await.is_err(), "nothing follows a close");
     }
 
     /// The two halves are polled by separate tasks, and a connection wakes only the task that polled it last.
     #[tokio::test]
-    async fn a_ping_takes_no_place_of_a_writer_that_waits() {
+    async fn ping_does_not_displace_a_waiting_writer() {
         let (near, mut far) = duplex(8);
         let (mut reader, mut writer) = tokio::io::split(WebSocketStream::new(near, Side::Server));
         let writes = tokio::spawn(async move {
@@ -310,7 +314,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nothing_is_kept_while_nothing_moves() {
+    async fn idle_stream_holds_no_buffers() {
         let (near, mut far) = duplex(1 << 20);
         let mut stream = WebSocketStream::new(near, Side::Server);
         stream.write_all(&[7; 60_000]).await.unwrap();
@@ -321,7 +325,7 @@ mod tests {
             let mut into = ReadBuf::new(&mut byte);
             Poll::Ready(Pin::new(&mut stream).poll_read(cx, &mut into).is_pending())
         });
-        assert!(read.await && stream.outgoing.capacity() == 0 && !stream.incoming.has_ping());
+        assert!(read.await && stream.outgoing.capacity() == 0 && !stream.decoder.has_ping());
         assert!(size_of::<WebSocketStream<DuplexStream>>() <= 256);
     }
 

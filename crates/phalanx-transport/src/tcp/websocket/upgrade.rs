@@ -8,9 +8,9 @@ use phalanx_base::Entropy;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
-use super::broken;
+use super::protocol_error;
 use super::stream::{Side, WebSocketStream};
-use crate::entropy::draw;
+use crate::entropy::random_bytes;
 use crate::http_head::{HEAD_BYTES_MAX, HEADERS_MAX, read_head};
 
 /// The URL path on which links are accepted.
@@ -90,14 +90,15 @@ impl UpgradeRequest {
             Err(httparse::Error::TooManyHeaders) => return Err(UpgradeError::TooLong),
             Ok(httparse::Status::Partial) | Err(_) => return Err(UpgradeError::NotHttp(head.to_vec())),
         };
-        let says = |name, word: &str| list(request.headers, name).any(|part| part.eq_ignore_ascii_case(word));
+        let has_token =
+            |name, token: &str| list(request.headers, name).any(|item| item.eq_ignore_ascii_case(token));
         // A client must wait for the response before it sends more (RFC 6455, section 4.1).
-        let is_asked = request.method == Some("GET")
+        let is_upgrade = request.method == Some("GET")
             && length == head.len()
-            && says("upgrade", "websocket")
-            && says("connection", "upgrade");
+            && has_token("upgrade", "websocket")
+            && has_token("connection", "upgrade");
         let text = |name| value(request.headers, name).and_then(|value| std::str::from_utf8(value).ok());
-        let (Some(path), Some(key), true) = (request.path, text("sec-websocket-key"), is_asked) else {
+        let (Some(path), Some(key), true) = (request.path, text("sec-websocket-key"), is_upgrade) else {
             return Err(UpgradeError::NotWebSocket);
         };
         if text("sec-websocket-version") != Some("13") {
@@ -136,7 +137,7 @@ impl UpgradeRequest {
 /// Formats an HTTP response that rejects a request and closes the connection. `status` is for example
 /// `403 Forbidden`, and `body` is a plain-text explanation.
 #[must_use]
-pub fn refusal(status: &str, words: &str) -> String {
+pub fn refusal(status: &str, body: &str) -> String {
     // These headers show the client what to send instead (RFC 9110, section 15.5.22; RFC 6455, section 4.4).
     let upgrade = if status.starts_with("426") {
         "Connection: close, Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n"
@@ -144,8 +145,8 @@ pub fn refusal(status: &str, words: &str) -> String {
         "Connection: close\r\n"
     };
     format!(
-        "HTTP/1.1 {status}\r\n{upgrade}Content-Type: text/plain; charset=utf-8\r\nContent-Length: {}\r\n\r\n{words}",
-        words.len()
+        "HTTP/1.1 {status}\r\n{upgrade}Content-Type: text/plain; charset=utf-8\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
     )
 }
 
@@ -157,7 +158,7 @@ pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(mut io: S) -> io::
         _ => {
             io.write_all(refusal("404 Not Found", "").as_bytes()).await?;
             io.shutdown().await?;
-            Err(broken("the request is not an upgrade for a link"))
+            Err(protocol_error("the request is not an upgrade for a link"))
         }
     }
 }
@@ -168,22 +169,22 @@ pub(crate) async fn request(
     host: &str,
     entropy: &dyn Entropy,
 ) -> io::Result<()> {
-    let key = STANDARD.encode(draw::<16>(entropy));
+    let key = STANDARD.encode(random_bytes::<16>(entropy));
     let head = format!(
         "GET {PATH} HTTP/1.1\r\nHost: {host}\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
          Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: {key}\r\n\r\n"
     );
     io.write_all(head.as_bytes()).await?;
     io.flush().await?;
-    let head = read_head(io).await?.ok_or_else(|| broken("the response head is too long"))?;
+    let head = read_head(io).await?.ok_or_else(|| protocol_error("the response head is too long"))?;
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
-    let mut answer = httparse::Response::new(&mut headers);
-    let is_whole = answer.parse(&head).is_ok_and(|status| status.is_complete());
-    if !is_whole || answer.code != Some(101) {
-        return Err(broken("the server refused the upgrade"));
+    let mut response = httparse::Response::new(&mut headers);
+    let is_complete = response.parse(&head).is_ok_and(|status| status.is_complete());
+    if !is_complete || response.code != Some(101) {
+        return Err(protocol_error("the server refused the upgrade"));
     }
-    if value(answer.headers, "sec-websocket-accept") != Some(accept_key(&key).as_bytes()) {
-        return Err(broken("the server's Sec-WebSocket-Accept does not match the request"));
+    if value(response.headers, "sec-websocket-accept") != Some(accept_key(&key).as_bytes()) {
+        return Err(protocol_error("the server's Sec-WebSocket-Accept does not match the request"));
     }
     Ok(())
 }
@@ -196,7 +197,7 @@ fn value<'a>(headers: &[httparse::Header<'a>], name: &str) -> Option<&'a [u8]> {
 fn list<'a>(headers: &[httparse::Header<'a>], name: &str) -> impl Iterator<Item = &'a str> {
     let lines = headers.iter().filter(move |header| header.name.eq_ignore_ascii_case(name));
     let lines = lines.filter_map(|header| std::str::from_utf8(header.value).ok());
-    lines.flat_map(|line| line.split(',')).map(str::trim).filter(|word| !word.is_empty())
+    lines.flat_map(|line| line.split(',')).map(str::trim).filter(|item| !item.is_empty())
 }
 
 fn accept_key(key: &str) -> String {
@@ -225,7 +226,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_answer_is_that_of_the_standard() {
+    async fn response_matches_the_rfc_example() {
         let (mut client, mut server) = tokio::io::duplex(1_000);
         client.write_all(&head(&LINES)).await.unwrap();
         let request = UpgradeRequest::receive(&mut server).await.unwrap();
@@ -243,20 +244,20 @@ mod tests {
     }
 
     #[test]
-    fn only_a_request_for_the_upgrade_is_one() {
+    fn non_upgrade_requests_are_rejected() {
         let parse = |lines: &[&str]| UpgradeRequest::parse(&head(lines));
         for missing in [2, 3, 5] {
             let mut lines = LINES.to_vec();
             lines.remove(missing);
             assert!(matches!(parse(&lines), Err(UpgradeError::NotWebSocket)), "without {}", LINES[missing]);
         }
-        for (place, line, expected) in [
+        for (index, line, expected) in [
             (0, "POST / HTTP/1.1", "the client asks for a page, not for WebSocket"),
             (0, "EHLO there", "the client does not speak HTTP"),
             (4, "Sec-WebSocket-Version: 8", "the client speaks another version of WebSocket"),
         ] {
             let mut lines = LINES;
-            lines[place] = line;
+            lines[index] = line;
             assert_eq!(parse(&lines).unwrap_err().to_string(), expected);
         }
         let more = [&head(&LINES)[..], b"more"].concat();
@@ -264,7 +265,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_head_has_an_end_and_comes_in_any_pieces() {
+    async fn request_head_is_bounded_and_may_arrive_in_pieces() {
         let cookie = format!("Cookie: {}", "a".repeat(HEAD_BYTES_MAX));
         let long = head(&[&LINES[..], &[&cookie]].concat());
         let (long, many) = (UpgradeRequest::receive(&mut &long[..]).await, ["A: b"; HEADERS_MAX]);
@@ -273,8 +274,8 @@ mod tests {
         assert!(matches!(many, Err(UpgradeError::TooLong)), "{many:?}");
         let mqtt = UpgradeRequest::receive(&mut &b"\x10\x0d"[..]).await;
         assert!(matches!(mqtt, Err(UpgradeError::NotHttp(bytes)) if bytes == b"\x10\x0d"));
-        for room in 1..10 {
-            let (mut client, mut server) = tokio::io::duplex(room);
+        for capacity in 1..10 {
+            let (mut client, mut server) = tokio::io::duplex(capacity);
             let head = head(&LINES);
             let (sent, request) = tokio::join!(client.write_all(&head), UpgradeRequest::receive(&mut server));
             assert!(sent.is_ok() && request.is_ok());
@@ -283,7 +284,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_head_is_read_or_refused(head: Vec<u8>) {
+        fn parsing_arbitrary_bytes_does_not_panic(head: Vec<u8>) {
             let _ = UpgradeRequest::parse(&head);
         }
     }

@@ -14,7 +14,7 @@ use super::secret::{KEY_BYTES, Secret, WorkerCredential, pair, public_key, reset
 use super::text::{self, SecretTextError};
 
 /// The prefix of the cluster line, which outlives the first secret.
-const FIRST_PREFIX: &str = "phalanx-cluster-";
+const CLUSTER_LINE_PREFIX: &str = "phalanx-cluster-";
 /// The tag of a cluster line that holds the seed of the first control key.
 const SEED: u8 = 1;
 /// The tag of a cluster line that holds only the first control public key, for workers.
@@ -43,16 +43,16 @@ pub struct WorkerCredentials(Lines<WorkerCredential>);
 
 #[derive(Clone)]
 struct Lines<T> {
-    present: T,
+    current: T,
     older: Option<T>,
     /// The first secret's control key, or `None` while the first secret is still the current or older one.
-    first: Option<First>,
+    first: Option<FirstKey>,
 }
 
 /// The control key of the cluster's retired first secret. It preserves the cluster's identity but no longer
 /// authenticates anything.
 #[derive(Clone)]
-enum First {
+enum FirstKey {
     Seed(Zeroizing<[u8; KEY_BYTES]>),
     Public([u8; KEY_BYTES]),
 }
@@ -98,7 +98,7 @@ pub enum SecretsError {
     StillChanging,
 }
 
-impl First {
+impl FirstKey {
     fn expose(&self) -> String {
         let (kind, key) = match self {
             Self::Seed(seed) => (SEED, &**seed),
@@ -106,7 +106,7 @@ impl First {
         };
         let mut bytes = Zeroizing::new([kind; KEY_BYTES + 1]);
         bytes[1..].copy_from_slice(key);
-        text::encode(FIRST_PREFIX, bytes.as_slice())
+        text::encode(CLUSTER_LINE_PREFIX, bytes.as_slice())
     }
 
     fn public(&self) -> [u8; KEY_BYTES] {
@@ -134,10 +134,10 @@ impl First {
     }
 }
 
-impl FromStr for First {
+impl FromStr for FirstKey {
     type Err = SecretTextError;
     fn from_str(text: &str) -> Result<Self, SecretTextError> {
-        let bytes = text::decode::<{ KEY_BYTES + 1 }>(FIRST_PREFIX, text)?;
+        let bytes = text::decode::<{ KEY_BYTES + 1 }>(CLUSTER_LINE_PREFIX, text)?;
         let mut key = Zeroizing::new([0; KEY_BYTES]);
         key.copy_from_slice(&bytes[1..]);
         match bytes[0] {
@@ -153,19 +153,19 @@ impl<T: FromStr<Err = SecretTextError>> Lines<T> {
     /// Parses the lines of a secret file, ignoring blank lines, surrounding whitespace and quotes, and a byte
     /// order mark.
     fn parse(text: &str, expose: impl Fn(&T) -> String, for_workers: bool) -> Result<Self, SecretsError> {
-        let is_added = |c: char| c.is_whitespace() || matches!(c, '"' | '\'' | '`' | '\u{feff}' | '\0');
-        let lines = text.lines().enumerate().map(|(at, line)| (at + 1, line.trim_matches(is_added)));
+        let is_ignored = |c: char| c.is_whitespace() || matches!(c, '"' | '\'' | '`' | '\u{feff}' | '\0');
+        let lines = text.lines().enumerate().map(|(at, line)| (at + 1, line.trim_matches(is_ignored)));
         let lines: Vec<_> = lines.filter(|(_, line)| !line.is_empty()).collect();
-        let wrong = |line, error| match lines.len() {
+        let line_error = |line, error| match lines.len() {
             1 => SecretsError::Text(error),
             _ => SecretsError::Line { line, error },
         };
         let (mut secrets, mut first) = (Vec::new(), None);
         for (line, text) in &lines {
-            let (line, is_first) = (*line, text.get(..FIRST_PREFIX.len()));
-            if is_first.is_some_and(|start| start.eq_ignore_ascii_case(FIRST_PREFIX)) {
-                let read = text.parse::<First>().map_err(|error| wrong(line, error))?;
-                if matches!(read, First::Public(_)) && !for_workers {
+            let (line, prefix) = (*line, text.get(..CLUSTER_LINE_PREFIX.len()));
+            if prefix.is_some_and(|start| start.eq_ignore_ascii_case(CLUSTER_LINE_PREFIX)) {
+                let read = text.parse::<FirstKey>().map_err(|error| line_error(line, error))?;
+                if matches!(read, FirstKey::Public(_)) && !for_workers {
                     return Err(SecretsError::ForWorkers { line });
                 }
                 if first.replace(read).is_some() {
@@ -173,23 +173,23 @@ impl<T: FromStr<Err = SecretTextError>> Lines<T> {
                 }
                 continue;
             }
-            let secret: T = text.parse().map_err(|error| wrong(line, error))?;
-            let is_there = secrets.iter().any(|other| expose(other) == expose(&secret));
-            if is_there || secrets.len() == 2 {
+            let secret: T = text.parse().map_err(|error| line_error(line, error))?;
+            let is_duplicate = secrets.iter().any(|other| expose(other) == expose(&secret));
+            if is_duplicate || secrets.len() == 2 {
                 return Err(SecretsError::TooMany { line });
             }
             secrets.push(secret);
         }
         let mut secrets = secrets.into_iter();
-        let present = secrets.next().ok_or(SecretsError::None)?;
-        Ok(Self { present, older: secrets.next(), first })
+        let current = secrets.next().ok_or(SecretsError::None)?;
+        Ok(Self { current, older: secrets.next(), first })
     }
 }
 
 impl<T> Lines<T> {
     fn expose(&self, expose: impl Fn(&T) -> String) -> String {
-        let secrets = [Some(&self.present), self.older.as_ref()].into_iter().flatten().map(expose);
-        let lines: Vec<_> = secrets.chain(self.first.as_ref().map(First::expose)).collect();
+        let secrets = [Some(&self.current), self.older.as_ref()].into_iter().flatten().map(expose);
+        let lines: Vec<_> = secrets.chain(self.first.as_ref().map(FirstKey::expose)).collect();
         lines.join("\n")
     }
 
@@ -197,11 +197,11 @@ impl<T> Lines<T> {
     where
         Credential: From<&'a T>,
     {
-        let present = Credential::from(&self.present).keys();
+        let current = Credential::from(&self.current).keys();
         let older = self.older.as_ref().map(|older| Credential::from(older).keys());
-        let oldest = || older.clone().unwrap_or_else(|| present.clone());
+        let oldest = || older.clone().unwrap_or_else(|| current.clone());
         let first = self.first.as_ref().map_or_else(oldest, |first| Arc::new(first.keys()));
-        Credential::of(first, [present.clone()].into_iter().chain(older.clone()).collect())
+        Credential::from_keys(first, [current.clone()].into_iter().chain(older.clone()).collect())
     }
 }
 
@@ -216,7 +216,7 @@ impl Secrets {
     /// Returns the current secret, with which control nodes sign.
     #[must_use]
     pub fn present(&self) -> &Secret {
-        &self.0.present
+        &self.0.current
     }
 
     /// Returns the older secret if it is still valid.
@@ -234,26 +234,26 @@ impl Secrets {
         if self.0.older.is_some() {
             return Err(SecretsError::StillChanging);
         }
-        let (older, first) = (Some(self.0.present.clone()), self.0.first.clone());
-        Ok(Self(Lines { present: secret, older, first }))
+        let (older, first) = (Some(self.0.current.clone()), self.0.first.clone());
+        Ok(Self(Lines { current: secret, older, first }))
     }
 
     /// Returns a copy without the older secret. The cluster ID is preserved.
     #[must_use]
     pub fn without_older(&self) -> Self {
-        let Lines { present, older, first } = self.0.clone();
-        let oldest = older.map(|older| First::Seed(older.control_seed()));
-        Self(Lines { present, older: None, first: first.or(oldest) })
+        let Lines { current, older, first } = self.0.clone();
+        let oldest = older.map(|older| FirstKey::Seed(older.control_seed()));
+        Self(Lines { current, older: None, first: first.or(oldest) })
     }
 
     /// Derives the credentials for a worker, which cannot be used to run a control node.
     #[must_use]
     pub fn worker_credentials(&self) -> WorkerCredentials {
-        let Lines { present, older, first } = &self.0;
+        let Lines { current, older, first } = &self.0;
         WorkerCredentials(Lines {
-            present: present.worker_credential(),
+            current: current.worker_credential(),
             older: older.as_ref().map(Secret::worker_credential),
-            first: first.as_ref().map(|first| First::Public(first.public())),
+            first: first.as_ref().map(|first| FirstKey::Public(first.public())),
         })
     }
 }
@@ -281,8 +281,8 @@ impl FromStr for WorkerCredentials {
 }
 
 impl From<Secret> for Secrets {
-    fn from(present: Secret) -> Self {
-        Self(Lines { present, older: None, first: None })
+    fn from(current: Secret) -> Self {
+        Self(Lines { current, older: None, first: None })
     }
 }
 

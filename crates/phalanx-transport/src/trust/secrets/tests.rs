@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::ClusterId;
 
-fn change() -> [Secrets; 3] {
+fn rotation() -> [Secrets; 3] {
     let old = Secrets::from(Secret::random());
     let both = old.with_new(Secret::random()).unwrap();
     let new = both.without_older();
@@ -18,8 +18,8 @@ fn id(credential: impl Into<Credential>) -> ClusterId {
 }
 
 #[test]
-fn the_clusters_id_outlives_its_secrets() {
-    let [old, both, new] = change();
+fn cluster_id_survives_rotations() {
+    let [old, both, new] = rotation();
     let next = new.with_new(Secret::random()).unwrap();
     let last = next.without_older();
     let first = id(old.present());
@@ -37,7 +37,7 @@ fn the_clusters_id_outlives_its_secrets() {
 }
 
 #[test]
-fn a_secret_alone_is_the_text_that_it_has_always_been() {
+fn single_secret_keeps_its_original_text_form() {
     let secret = Secret::random();
     assert_eq!(Secrets::from(secret.clone()).expose(), secret.expose());
     let worker = Secrets::from(secret.clone()).worker_credentials().expose();
@@ -45,21 +45,21 @@ fn a_secret_alone_is_the_text_that_it_has_always_been() {
 }
 
 #[test]
-fn seals_and_what_follows_from_them_go_on_through_the_change() {
-    let steps = change().map(|secrets| Credential::from(&secrets));
+fn seals_stay_verifiable_during_a_rotation() {
+    let steps = rotation().map(|secrets| Credential::from(&secrets));
     let seals: Vec<_> = steps.iter().map(|step| step.seal("media").unwrap()).collect();
-    let hears = |from: usize, to: usize| {
+    let verifies = |from: usize, to: usize| {
         let by_each = seals[from].seal_by_each(b"m");
         by_each.iter().any(|seal| seals[to].is_sealed(b"m", seal))
     };
     for (from, to) in [(0, 1), (1, 0), (1, 2), (2, 1), (0, 0), (1, 1), (2, 2)] {
-        assert!(hears(from, to), "{from} to {to}");
+        assert!(verifies(from, to), "{from} to {to}");
     }
-    assert!(!hears(0, 2), "a retired secret's seal is rejected");
-    let lasting = seals.iter().map(|seal| seal.lasting(b"m").unwrap()).collect::<Vec<_>>();
-    assert_eq!([lasting[0], seals[0].seal(b"m").unwrap()], [lasting[1], lasting[2]]);
+    assert!(!verifies(0, 2), "a retired secret's seal is rejected");
+    let stable = seals.iter().map(|seal| seal.lasting(b"m").unwrap()).collect::<Vec<_>>();
+    assert_eq!([stable[0], seals[0].seal(b"m").unwrap()], [stable[1], stable[2]]);
     assert!(
-        !seals[2].is_sealed(b"m", &lasting[2]),
+        !seals[2].is_sealed(b"m", &stable[2]),
         "the first key no longer authenticates after it is retired"
     );
     // A running node that replaces its keys ends up with the same seals.
@@ -71,8 +71,8 @@ fn seals_and_what_follows_from_them_go_on_through_the_change() {
 }
 
 #[test]
-fn files_are_read_as_people_save_them() {
-    let [_, both, new] = change();
+fn parsing_tolerates_whitespace_quotes_and_case() {
+    let [_, both, new] = rotation();
     for secrets in [both, new] {
         let text = secrets.expose();
         let (first, rest) = text.split_once('\n').unwrap();
@@ -88,10 +88,10 @@ fn files_are_read_as_people_save_them() {
 }
 
 #[test]
-fn what_is_wrong_is_named_by_its_line_and_not_quoted() {
-    let [old, both, new] = change();
+fn errors_name_the_line_without_quoting_it() {
+    let [old, both, new] = rotation();
     let (old, both, third) = (old.expose(), both.expose(), Secret::random().expose());
-    let (present, line) = new.expose().split_once('\n').map(|(a, b)| (a.to_owned(), b.to_owned())).unwrap();
+    let (current, line) = new.expose().split_once('\n').map(|(a, b)| (a.to_owned(), b.to_owned())).unwrap();
     let read = |text: &str| text.parse::<Secrets>().unwrap_err();
     let prefix = SecretTextError::Prefix { expected: Secret::PREFIX };
     assert_eq!(read(""), SecretsError::None);
@@ -100,20 +100,20 @@ fn what_is_wrong_is_named_by_its_line_and_not_quoted() {
     assert_eq!(read(&format!("{old}\n\nhunter2")), SecretsError::Line { line: 3, error: prefix });
     assert_eq!(read(&format!("{both}\n{third}")), SecretsError::TooMany { line: 3 });
     assert_eq!(read(&format!("{old}\n{old}")), SecretsError::TooMany { line: 2 });
-    assert_eq!(read(&format!("{present}\n{line}\n{line}")), SecretsError::TooMany { line: 3 });
+    assert_eq!(read(&format!("{current}\n{line}\n{line}")), SecretsError::TooMany { line: 3 });
     let (_, for_workers) = new
         .worker_credentials()
         .expose()
         .split_once('\n')
         .map(|(a, b)| (a.to_owned(), b.to_owned()))
         .unwrap();
-    assert_eq!(read(&format!("{present}\n{for_workers}")), SecretsError::ForWorkers { line: 2 });
+    assert_eq!(read(&format!("{current}\n{for_workers}")), SecretsError::ForWorkers { line: 2 });
     assert!(!format!("{new:?} {:?}", new.worker_credentials()).contains("phalanx-"));
 }
 
 proptest! {
     #[test]
-    fn any_text_is_refused_or_read(text in "(phalanx-(secret|cluster|worker)-[a-z2-7]{0,40}[\r\n ]{0,2}){0,4}") {
+    fn parsing_arbitrary_text_does_not_panic(text in "(phalanx-(secret|cluster|worker)-[a-z2-7]{0,40}[\r\n ]{0,2}){0,4}") {
         let _ = text.parse::<Secrets>();
         let _ = text.parse::<WorkerCredentials>();
     }

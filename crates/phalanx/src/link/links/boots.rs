@@ -17,7 +17,7 @@ const KNOWN_MAX: usize = 131_072;
 pub(super) const AHEAD_MAX_MS: u64 = 24 * 3_600_000;
 
 /// Whether a worker's generation is implausibly far ahead of `unix_ms`.
-pub(crate) fn is_made_up(generation: Generation, unix_ms: u64) -> bool {
+pub(crate) fn is_implausible(generation: Generation, unix_ms: u64) -> bool {
     generation.unix_ms() > unix_ms.saturating_add(AHEAD_MAX_MS)
 }
 
@@ -26,15 +26,15 @@ pub(super) struct Boots {
     known: BTreeMap<(NodeId, Role), Generation>,
     /// The start time in this node's generation. It is a lower bound for the current time, even if the clock
     /// goes back.
-    began_unix_ms: u64,
+    started_unix_ms: u64,
     wall_clock: Arc<dyn WallClock>,
     /// How far the majority of the control nodes' clocks is ahead of `wall_clock`.
     time_ahead_ms: i64,
 }
 
 impl Boots {
-    pub(super) fn new(began_unix_ms: u64, wall_clock: Arc<dyn WallClock>) -> Self {
-        Self { known: BTreeMap::new(), began_unix_ms, wall_clock, time_ahead_ms: 0 }
+    pub(super) fn new(started_unix_ms: u64, wall_clock: Arc<dyn WallClock>) -> Self {
+        Self { known: BTreeMap::new(), started_unix_ms, wall_clock, time_ahead_ms: 0 }
     }
 
     pub(super) fn set_time_ahead(&mut self, time_ahead_ms: i64) {
@@ -43,9 +43,10 @@ impl Boots {
 
     /// Whether a peer's generation can be trusted. A worker can claim any, so its generation must not be far
     /// in the future.
-    pub(super) fn is_believed(&self, generation: Generation, role: Role) -> bool {
-        let now = self.wall_clock.unix_ms().saturating_add_signed(self.time_ahead_ms).max(self.began_unix_ms);
-        role == Role::Control || !is_made_up(generation, now)
+    pub(super) fn is_plausible(&self, generation: Generation, role: Role) -> bool {
+        let now =
+            self.wall_clock.unix_ms().saturating_add_signed(self.time_ahead_ms).max(self.started_unix_ms);
+        role == Role::Control || !is_implausible(generation, now)
     }
 
     /// Returns the latest remembered generation of a peer in this role.
@@ -55,7 +56,7 @@ impl Boots {
 
     /// Remembers a boot, unless a later one is known.
     pub(super) fn remember(&mut self, boot: &Boot, role: Role) {
-        if !self.is_believed(boot.generation, role) {
+        if !self.is_plausible(boot.generation, role) {
             return;
         }
         let key = (boot.node.clone(), role);

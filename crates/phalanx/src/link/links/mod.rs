@@ -17,7 +17,7 @@
 //! claim the same name.
 
 mod boots;
-mod rivals;
+mod contention;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -32,13 +32,13 @@ use tokio::sync::Mutex as AsyncMutex;
 use tokio::time::{Instant, timeout};
 
 use super::counts::LinkCounts;
-pub(crate) use boots::is_made_up;
-pub(crate) use rivals::{Entrance, STRANGER_WAIT};
+pub(crate) use boots::is_implausible;
+pub(crate) use contention::{Admission, CONFLICT_PROBE_TIMEOUT};
 pub(crate) use table::LinkTable;
 
 /// The number of locks that serialize link-up notifications. They are sharded by peer name, so that a flood
 /// of connecting workers does not queue on one lock.
-const TELLERS: usize = 64;
+const NOTIFY_LOCKS: usize = 64;
 
 /// The link table, shared by the tasks that dial and accept links. Each locks it only briefly. Cheap to
 /// clone.
@@ -48,14 +48,14 @@ pub(crate) struct SharedLinks(Arc<Shared>);
 struct Shared {
     table: Mutex<LinkTable>,
     /// Locks that are held while listeners are notified of a link. The hash of the peer's name selects one.
-    tellers: [AsyncMutex<()>; TELLERS],
+    notify_locks: [AsyncMutex<()>; NOTIFY_LOCKS],
     counts: LinkCounts,
 }
 
 impl SharedLinks {
     pub(crate) fn new(table: LinkTable) -> Self {
-        let tellers = std::array::from_fn(|_| AsyncMutex::default());
-        Self(Arc::new(Shared { table: Mutex::new(table), tellers, counts: LinkCounts::default() }))
+        let notify_locks = std::array::from_fn(|_| AsyncMutex::default());
+        Self(Arc::new(Shared { table: Mutex::new(table), notify_locks, counts: LinkCounts::default() }))
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, LinkTable> {
@@ -70,13 +70,13 @@ impl SharedLinks {
     /// Runs `notify` to announce a link to its listeners, unless the link has been replaced. Returns whether
     /// it ran. Of two links to a peer, the surviving one is thus always announced last. Otherwise a listener
     /// could switch to the replaced link, and have none when that closes.
-    pub(crate) async fn tell_of(&self, link: &Link, tell: impl Future<Output = ()>) -> bool {
+    pub(crate) async fn notify_if_current(&self, link: &Link, notify: impl Future<Output = ()>) -> bool {
         let name = link.peer().boot.node.as_str();
-        let teller = name.bytes().fold(0_usize, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into()));
-        let _turn = self.0.tellers[teller % TELLERS].lock().await;
+        let hash = name.bytes().fold(0_usize, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into()));
+        let _guard = self.0.notify_locks[hash % NOTIFY_LOCKS].lock().await;
         let is_current = self.lock().is_current(link);
         if is_current {
-            tell.await;
+            notify.await;
         }
         is_current
     }
@@ -85,11 +85,11 @@ impl SharedLinks {
 impl Admit for SharedLinks {
     /// Admits a peer whose name another boot holds or recently held. Resolving that conflict takes time, so
     /// it happens after the handshake.
-    fn admit_introduced(&self, peer: &Boot, role: Role, says: &Introduction) -> Result<(), Refusal> {
+    fn admit_introduced(&self, peer: &Boot, role: Role, introduction: &Introduction) -> Result<(), Refusal> {
         {
             let table = self.lock();
-            let is_worker_of_control = role == Role::Worker && table.is_control(&peer.node);
-            if !is_worker_of_control && table.is_contested(Instant::now(), peer, role, says) {
+            let has_control_name = role == Role::Worker && table.is_control(&peer.node);
+            if !has_control_name && table.is_contested(Instant::now(), peer, role, introduction) {
                 return Ok(());
             }
         }
@@ -116,13 +116,13 @@ impl Admit for SharedLinks {
 
 /// How long a link stays open after a new link to the same boot replaces it. Work in flight can finish, such
 /// as a transfer that began just after two nodes dialled each other. New work uses the new link.
-const REPLACED_KEPT: Duration = Duration::from_secs(60);
+const REPLACED_LINK_GRACE: Duration = Duration::from_secs(60);
 
 /// Closes a replaced link, after a grace period for its work in flight.
 pub(crate) async fn retire(replaced: Link, by: Boot) {
     // The link of an earlier boot needs no grace, because its process is gone.
     if replaced.peer().boot == by && !replaced.is_closed() {
-        let _ = timeout(REPLACED_KEPT, replaced.closed()).await;
+        let _ = timeout(REPLACED_LINK_GRACE, replaced.closed()).await;
     }
     replaced.close(CloseReason::Duplicate);
 }

@@ -10,7 +10,7 @@ use phalanx_transport::{Introduction, Link, Peer};
 use tokio::time::Instant;
 
 use super::boots::Boots;
-use super::rivals::{Claim, Entrance, Held, wait};
+use super::contention::{Admission, BlockedBoots, Claim, probe_timeout};
 use crate::runtime::environment::WallClock;
 
 /// A node's links, at most one per peer.
@@ -18,7 +18,7 @@ pub(crate) struct LinkTable {
     me: NodeId,
     links: BTreeMap<NodeId, Link>,
     boots: Boots,
-    pub(super) held: Held,
+    pub(super) blocked: BlockedBoots,
 }
 
 /// Whether a new link is kept or closed.
@@ -32,7 +32,7 @@ impl LinkTable {
     pub(crate) fn new(me: Boot, wall_clock: Arc<dyn WallClock>) -> Self {
         let Boot { node: me, generation } = me;
         let boots = Boots::new(generation.unix_ms(), wall_clock);
-        Self { me, links: BTreeMap::new(), boots, held: Held::default() }
+        Self { me, links: BTreeMap::new(), boots, blocked: BlockedBoots::default() }
     }
 
     /// Sets how far the majority of the control nodes' clocks is ahead of this node's clock.
@@ -42,8 +42,8 @@ impl LinkTable {
 
     /// Whether a peer's generation can be trusted. A worker can claim any, so its generation must not be far
     /// in the future.
-    pub(crate) fn is_believed(&self, generation: Generation, role: Role) -> bool {
-        self.boots.is_believed(generation, role)
+    pub(crate) fn is_plausible(&self, generation: Generation, role: Role) -> bool {
+        self.boots.is_plausible(generation, role)
     }
 
     /// Remembers a boot, so that earlier boots of the peer are refused even after it disconnects.
@@ -52,39 +52,50 @@ impl LinkTable {
     }
 
     /// Returns the link of another boot that holds the name of `peer`, and the timeout for probing it.
-    fn rival(&self, peer: &Boot, role: Role, says: &Introduction) -> Option<(&Link, Duration)> {
-        let present = self.links.get(&peer.node).filter(|link| !link.is_closed())?;
-        let has_role = present.peer().role == role;
-        let holder = Claim { boot: &present.peer().boot, says: present.introduction() };
-        let patience = wait(Claim { boot: peer, says }, holder)?;
-        has_role.then_some((present, patience))
+    fn contested_link(
+        &self,
+        peer: &Boot,
+        role: Role,
+        introduction: &Introduction,
+    ) -> Option<(&Link, Duration)> {
+        let existing = self.links.get(&peer.node).filter(|link| !link.is_closed())?;
+        let has_role = existing.peer().role == role;
+        let holder = Claim { boot: &existing.peer().boot, introduction: existing.introduction() };
+        let timeout = probe_timeout(Claim { boot: peer, introduction }, holder)?;
+        has_role.then_some((existing, timeout))
     }
 
-    pub(super) fn is_contested(&self, now: Instant, peer: &Boot, role: Role, says: &Introduction) -> bool {
-        self.rival(peer, role, says).is_some() || self.held.has(now, peer, says)
+    pub(super) fn is_contested(
+        &self,
+        now: Instant,
+        peer: &Boot,
+        role: Role,
+        introduction: &Introduction,
+    ) -> bool {
+        self.contested_link(peer, role, introduction).is_some() || self.blocked.has(now, peer, introduction)
     }
 
     /// Decides whether the peer of a new link may use its name.
-    pub(crate) fn entrance(&self, now: Instant, link: &Link) -> Entrance {
+    pub(crate) fn admission(&self, now: Instant, link: &Link) -> Admission {
         let peer = link.peer();
         if peer.role == Role::Control && peer.boot.node == self.me {
-            return Entrance::Myself;
+            return Admission::Myself;
         }
-        match self.rival(&peer.boot, peer.role, link.introduction()) {
-            Some((present, patience)) => Entrance::Asked(present.clone(), patience),
-            None if self.has(&peer.boot.node) || !self.held.has(now, &peer.boot, link.introduction()) => {
-                Entrance::Open
+        match self.contested_link(&peer.boot, peer.role, link.introduction()) {
+            Some((existing, timeout)) => Admission::Probe(existing.clone(), timeout),
+            None if self.has(&peer.boot.node) || !self.blocked.has(now, &peer.boot, link.introduction()) => {
+                Admission::Open
             }
-            None => Entrance::Held,
+            None => Admission::Blocked,
         }
     }
 
     /// Blocks a boot that this or another control node refused because a live node has its name. Does nothing
     /// if that boot holds the name here, because two control nodes with the same name refuse each other.
-    pub(crate) fn hold(&mut self, now: Instant, refused: &Boot) {
-        let present = self.links.get(&refused.node).filter(|link| !link.is_closed());
-        if present.is_none_or(|link| link.peer().boot != *refused) {
-            self.held.add(now, refused);
+    pub(crate) fn block(&mut self, now: Instant, refused: &Boot) {
+        let existing = self.links.get(&refused.node).filter(|link| !link.is_closed());
+        if existing.is_none_or(|link| link.peer().boot != *refused) {
+            self.blocked.add(now, refused);
         }
     }
 
@@ -110,7 +121,7 @@ impl LinkTable {
     pub(super) fn generation(&self, peer: &NodeId, role: Role) -> Option<Generation> {
         let linked = self.links.get(peer).map(Link::peer).filter(|peer| peer.role == role);
         let linked = linked.map(|peer| peer.boot.generation);
-        linked.filter(|generation| self.is_believed(*generation, role)).max(self.boots.latest(peer, role))
+        linked.filter(|generation| self.is_plausible(*generation, role)).max(self.boots.latest(peer, role))
     }
 
     /// Whether the peer of a new link is a control node of which a later boot is known. The cluster would
@@ -125,24 +136,24 @@ impl LinkTable {
     /// caller must [`retire`](super::retire), or as an error the new link, which the caller must close.
     pub(crate) fn insert(&mut self, link: Link) -> Result<Option<Link>, Link> {
         let peer = link.peer();
-        let choice = match self.links.get(&peer.boot.node).filter(|present| !present.is_closed()) {
+        let choice = match self.links.get(&peer.boot.node).filter(|existing| !existing.is_closed()) {
             // A peer that this node dialled has not been through the admission check.
             _ if peer.role == Role::Worker && peer.boot.node == self.me => Choice::Refuse,
             None => Choice::Take,
-            Some(present) if present.peer().role != peer.role => {
+            Some(existing) if existing.peer().role != peer.role => {
                 if peer.role == Role::Control {
                     Choice::Take
                 } else {
                     Choice::Refuse
                 }
             }
-            Some(present) => {
-                let (present, believed) =
-                    (present.peer(), |boot: &Boot| self.is_believed(boot.generation, peer.role));
-                match (believed(&present.boot), believed(&peer.boot)) {
+            Some(existing) => {
+                let (existing, plausible) =
+                    (existing.peer(), |boot: &Boot| self.is_plausible(boot.generation, peer.role));
+                match (plausible(&existing.boot), plausible(&peer.boot)) {
                     (false, true) => Choice::Take,
                     (true, false) => Choice::Refuse,
-                    _ => self.choose(present, peer),
+                    _ => self.choose(existing, peer),
                 }
             }
         };
@@ -162,23 +173,27 @@ impl LinkTable {
 
     /// Whether `link` is the table's current link to its peer.
     pub(super) fn is_current(&self, link: &Link) -> bool {
-        self.links.get(&link.peer().boot.node).is_some_and(|present| present.id() == link.id())
+        self.links.get(&link.peer().boot.node).is_some_and(|existing| existing.id() == link.id())
     }
 
     pub(crate) fn remove(&mut self, link: &Link) {
         if self.is_current(link) {
             let peer = &link.peer().boot;
             self.links.remove(&peer.node);
-            self.held.handle_lost(Instant::now(), peer);
+            self.blocked.handle_lost(Instant::now(), peer);
         }
     }
 
     /// Decides which of two links to the same peer is kept: first by generation, then by which end dialled.
-    pub(super) fn choose(&self, present: &Peer, new: &Peer) -> Choice {
-        if new.boot.generation != present.boot.generation {
-            return if new.boot.generation > present.boot.generation { Choice::Take } else { Choice::Refuse };
+    pub(super) fn choose(&self, existing: &Peer, new: &Peer) -> Choice {
+        if new.boot.generation != existing.boot.generation {
+            return if new.boot.generation > existing.boot.generation {
+                Choice::Take
+            } else {
+                Choice::Refuse
+            };
         }
-        if present.dialled == new.dialled {
+        if existing.dialled == new.dialled {
             return Choice::Refuse;
         }
         // The link that the node with the lower ID dialled is kept.

@@ -4,7 +4,7 @@ use phalanx_base::{Generation, NodeId};
 use phalanx_transport::Peer;
 
 use super::boots::AHEAD_MAX_MS;
-use super::rivals::{Claim, FOLLOWER_WAIT, HELD_AFTER_LOSS, wait};
+use super::contention::{BLOCK_AFTER_LOSS, Claim, RESTART_PROBE_TIMEOUT, probe_timeout};
 use super::table::Choice;
 use super::*;
 use crate::runtime::environment::WallClock;
@@ -16,85 +16,93 @@ fn boot(name: &str, generation: u64) -> Boot {
 /// The fixed time in these tests. The generations that `boot` creates are far in the past.
 const NOW_MS: u64 = 1_700_000_000_000;
 
-struct Noon;
+struct FixedClock;
 
-impl WallClock for Noon {
+impl WallClock for FixedClock {
     fn unix_ms(&self) -> u64 {
         NOW_MS
     }
 }
 
 fn table(me: &str) -> LinkTable {
-    LinkTable::new(boot(me, 1), Arc::new(Noon))
+    LinkTable::new(boot(me, 1), Arc::new(FixedClock))
 }
 
-fn says(previous: Option<u64>) -> Introduction {
-    let mut says = Introduction::default();
-    says.previous = previous.map(Generation::from_u64);
-    says.seen_at = Some("10.0.0.1:7000".parse().unwrap());
-    says
+fn introduction(previous: Option<u64>) -> Introduction {
+    let mut introduction = Introduction::default();
+    introduction.previous = previous.map(Generation::from_u64);
+    introduction.seen_at = Some("10.0.0.1:7000".parse().unwrap());
+    introduction
 }
 
-fn claim<'a>(boot: &'a Boot, says: &'a Introduction) -> Claim<'a> {
-    Claim { boot, says }
+fn claim<'a>(boot: &'a Boot, intro: &'a Introduction) -> Claim<'a> {
+    Claim { boot, introduction: intro }
 }
 
 #[test]
-fn a_boot_replaces_the_one_that_it_follows_and_asks_after_any_other() {
-    let (first, second, silent) = (boot("w", 5), boot("w", 9), Introduction::default());
-    let wait_of = |new: (&Boot, Option<u64>), present: (&Boot, Option<u64>)| {
-        wait(claim(new.0, &says(new.1)), claim(present.0, &says(present.1)))
+fn predecessor_gets_a_short_probe_and_any_other_holder_a_long_one() {
+    let (first, second, empty) = (boot("w", 5), boot("w", 9), Introduction::default());
+    let timeout_for = |new: (&Boot, Option<u64>), holder: (&Boot, Option<u64>)| {
+        probe_timeout(claim(new.0, &introduction(new.1)), claim(holder.0, &introduction(holder.1)))
     };
-    assert_eq!(wait_of((&second, Some(5)), (&first, None)), Some(FOLLOWER_WAIT));
+    assert_eq!(timeout_for((&second, Some(5)), (&first, None)), Some(RESTART_PROBE_TIMEOUT));
     for previous in [None, Some(3), Some(7)] {
-        assert_eq!(wait_of((&second, previous), (&first, Some(3))), Some(STRANGER_WAIT), "{previous:?}");
         assert_eq!(
-            wait_of((&first, previous), (&second, Some(3))),
-            Some(STRANGER_WAIT),
+            timeout_for((&second, previous), (&first, Some(3))),
+            Some(CONFLICT_PROBE_TIMEOUT),
+            "{previous:?}"
+        );
+        assert_eq!(
+            timeout_for((&first, previous), (&second, Some(3))),
+            Some(CONFLICT_PROBE_TIMEOUT),
             "the holder is probed even if the newcomer is an earlier boot"
         );
     }
     assert_eq!(
-        wait_of((&first, None), (&second, Some(5))),
+        timeout_for((&first, None), (&second, Some(5))),
         None,
         "the newcomer is the holder's previous boot"
     );
-    assert_eq!(wait_of((&first, None), (&first, None)), None, "a second link of one boot");
+    assert_eq!(timeout_for((&first, None), (&first, None)), None, "a second link of one boot");
     assert_eq!(
-        wait(claim(&second, &silent), claim(&first, &says(None))),
+        probe_timeout(claim(&second, &empty), claim(&first, &introduction(None))),
         None,
         "an older version sends no introduction"
     );
-    assert_eq!(wait(claim(&second, &says(None)), claim(&first, &silent)), Some(STRANGER_WAIT));
+    assert_eq!(
+        probe_timeout(claim(&second, &introduction(None)), claim(&first, &empty)),
+        Some(CONFLICT_PROBE_TIMEOUT)
+    );
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_was_refused_waits_until_the_other_has_had_time_to_come_back() {
+async fn refused_boot_stays_blocked_while_the_holder_may_reconnect() {
     let links = SharedLinks::new(table("a"));
-    let (present, _end) = link_of(boot("w", 5), Role::Worker, false);
-    assert!(matches!(links.lock().insert(present.clone()), Ok(None)));
-    let (copy, _end) = link_of(boot("w", 9), Role::Worker, false);
-    links.lock().hold(Instant::now(), &copy.peer().boot);
-    present.close(CloseReason::Dropped);
-    links.lock().remove(&present);
-    let entrance = |link| links.lock().entrance(Instant::now(), link);
-    assert!(matches!(entrance(&copy), Entrance::Held));
+    let (holder, _end) = link_of(boot("w", 5), Role::Worker, false);
+    assert!(matches!(links.lock().insert(holder.clone()), Ok(None)));
+    let (clone, _end) = link_of(boot("w", 9), Role::Worker, false);
+    links.lock().block(Instant::now(), &clone.peer().boot);
+    holder.close(CloseReason::Dropped);
+    links.lock().remove(&holder);
+    let admission = |link| links.lock().admission(Instant::now(), link);
+    assert!(matches!(admission(&clone), Admission::Blocked));
     assert_eq!(
-        links.admit_introduced(&copy.peer().boot, Role::Worker, &says(None)),
+        links.admit_introduced(&clone.peer().boot, Role::Worker, &introduction(None)),
         Ok(()),
         "the handshake succeeds so that the clone can learn the reason"
     );
     let (next, _end) = link_of(boot("w", 7), Role::Worker, false);
-    assert!(matches!(entrance(&next), Entrance::Open), "an unrelated boot is admitted");
-    let is_held = |previous| links.lock().held.has(Instant::now(), &next.peer().boot, &says(previous));
-    assert!(is_held(Some(9)) && !is_held(Some(5)), "the clone's next boot is blocked too");
-    tokio::time::advance(HELD_AFTER_LOSS).await;
-    assert!(matches!(entrance(&copy), Entrance::Open));
+    assert!(matches!(admission(&next), Admission::Open), "an unrelated boot is admitted");
+    let is_blocked =
+        |previous| links.lock().blocked.has(Instant::now(), &next.peer().boot, &introduction(previous));
+    assert!(is_blocked(Some(9)) && !is_blocked(Some(5)), "the clone's next boot is blocked too");
+    tokio::time::advance(BLOCK_AFTER_LOSS).await;
+    assert!(matches!(admission(&clone), Admission::Open));
 }
 
 /// This happens to a control node that has lost its disk and whose clock is behind.
 #[tokio::test]
-async fn an_earlier_boot_of_a_control_node_has_to_begin_anew() {
+async fn earlier_boot_of_a_control_node_is_stale() {
     let links = SharedLinks::new(table("a"));
     let [later, earlier, worker] = [(9, Role::Control), (5, Role::Control), (5, Role::Worker)]
         .map(|(generation, role)| link_of(boot("b", generation), role, false));
@@ -105,22 +113,22 @@ async fn an_earlier_boot_of_a_control_node_has_to_begin_anew() {
 }
 
 #[tokio::test]
-async fn who_has_a_name_here_keeps_it_though_its_copy_has_refused_it() {
+async fn holder_keeps_its_name_although_its_clone_refused_it() {
     let links = SharedLinks::new(table("a"));
     let (present, _end) = link("b", false);
     assert!(matches!(links.lock().insert(present.clone()), Ok(None)));
-    links.lock().hold(Instant::now(), &present.peer().boot);
+    links.lock().block(Instant::now(), &present.peer().boot);
     present.close(CloseReason::Dropped);
     links.lock().remove(&present);
     let (next, _end) = link("b", false);
     assert!(
-        matches!(links.lock().entrance(Instant::now(), &next), Entrance::Open),
+        matches!(links.lock().admission(Instant::now(), &next), Admission::Open),
         "the holder can reconnect"
     );
 }
 
 #[test]
-fn a_number_that_is_made_up_counts_for_nothing() {
+fn implausible_generation_is_ignored() {
     let links = SharedLinks::new(table("a"));
     let day = |days: u64| boot("w", (NOW_MS + days * AHEAD_MAX_MS) << 16);
     links.lock().remember(&day(1), Role::Worker);
@@ -161,7 +169,7 @@ fn link_of(boot_of_peer: Boot, role: Role, dialled: bool) -> (Link, Link) {
 }
 
 #[tokio::test]
-async fn a_worker_does_nothing_to_a_control_node_of_its_name() {
+async fn worker_cannot_displace_a_control_node_with_the_same_name() {
     let links = SharedLinks::new(table("a"));
     let (control, _control_end) = link("b", false);
     assert!(matches!(links.lock().insert(control.clone()), Ok(None)));
@@ -187,33 +195,36 @@ async fn a_worker_does_nothing_to_a_control_node_of_its_name() {
 }
 
 #[tokio::test]
-async fn the_link_that_stays_is_told_last_whoever_was_quicker() {
+async fn surviving_link_is_announced_last() {
     let links = SharedLinks::new(table("a"));
     let ((first, _first_end), (second, _second_end)) = (link("b", false), link("b", true));
     assert!(matches!(links.lock().insert(first.clone()), Ok(None)));
-    let told = Mutex::new(Vec::new());
-    let note = |what| told.lock().unwrap().push(what);
-    let (go_on, may_go_on) = tokio::sync::oneshot::channel::<()>();
-    let tell_first = links.tell_of(&first, async {
-        may_go_on.await.unwrap();
+    let notified = Mutex::new(Vec::new());
+    let note = |what| notified.lock().unwrap().push(what);
+    let (resume, resumed) = tokio::sync::oneshot::channel::<()>();
+    let notify_first = links.notify_if_current(&first, async {
+        resumed.await.unwrap();
         note("first");
     });
-    let tell_second = async {
+    let notify_second = async {
         // The second link replaces the first during its notification, and waits for the lock.
         assert!(matches!(links.lock().insert(second.clone()), Ok(Some(_))));
-        let told = links.tell_of(&second, async { note("second") });
-        tokio::join!(told, async { go_on.send(()).unwrap() }).0
+        let notified = links.notify_if_current(&second, async { note("second") });
+        tokio::join!(notified, async { resume.send(()).unwrap() }).0
     };
-    assert_eq!(tokio::join!(tell_first, tell_second), (true, true));
-    assert!(!links.tell_of(&first, async { note("first again") }).await, "a replaced link is not announced");
-    assert_eq!(*told.lock().unwrap(), ["first", "second"]);
+    assert_eq!(tokio::join!(notify_first, notify_second), (true, true));
+    assert!(
+        !links.notify_if_current(&first, async { note("first again") }).await,
+        "a replaced link is not announced"
+    );
+    assert_eq!(*notified.lock().unwrap(), ["first", "second"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_under_way_on_a_link_that_is_replaced_may_end() {
+async fn replaced_link_gets_a_grace_period() {
     let ((first, first_end), (second, _second_end)) = (link("b", false), link("b", true));
     let mut retiring = std::pin::pin!(retire(first.clone(), second.peer().boot.clone()));
-    assert!(timeout(REPLACED_KEPT / 2, &mut retiring).await.is_err());
+    assert!(timeout(REPLACED_LINK_GRACE / 2, &mut retiring).await.is_err());
     assert!(!first.is_closed());
     retiring.await;
     assert!(first_end.is_closed());

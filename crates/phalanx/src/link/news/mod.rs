@@ -19,7 +19,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::links::SharedLinks;
-use super::namesakes::Namesakes;
+use super::name_conflicts::NameConflicts;
 use crate::event::event_log::EventLog;
 use crate::event::events::ClusterEvent;
 use relay::Relay;
@@ -54,7 +54,7 @@ pub(crate) struct News(Arc<Inner>);
 struct Inner {
     log: EventLog,
     links: SharedLinks,
-    namesakes: Namesakes,
+    name_conflicts: NameConflicts,
     state: Mutex<State>,
     /// The queue of received requests to forget a worker.
     forget: mpsc::Sender<NodeId>,
@@ -73,11 +73,11 @@ impl News {
         role: Role,
         log: EventLog,
         links: SharedLinks,
-        namesakes: Namesakes,
+        name_conflicts: NameConflicts,
     ) -> (Self, mpsc::Receiver<NodeId>) {
-        let (forget, wishes) = mpsc::channel(WAITING_MAX);
+        let (forget, forget_requests) = mpsc::channel(WAITING_MAX);
         let state = Mutex::new(State { relay: Relay::new(me, role), waiting: BTreeMap::new() });
-        (Self(Arc::new(Inner { log, links, namesakes, state, forget })), wishes)
+        (Self(Arc::new(Inner { log, links, name_conflicts, state, forget })), forget_requests)
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -108,22 +108,22 @@ impl News {
         if payload.len() > NEWS_BYTES_MAX {
             return Err(PublishError::TooLarge { bytes: payload.len() });
         }
-        self.tell(Content::User { name: name.to_owned(), payload });
+        self.broadcast(Content::User { name: name.to_owned(), payload });
         Ok(())
     }
 
     /// Broadcasts a request to forget a worker to every control node.
     pub(crate) fn forget(&self, worker: NodeId) {
-        self.tell(Content::Forget { worker });
+        self.broadcast(Content::Forget { worker });
     }
 
-    fn tell(&self, news: Content) {
+    fn broadcast(&self, news: Content) {
         let published = self.state().relay.publish(news);
-        self.hear(published, None);
+        self.receive(published, None);
     }
 
     /// Handles news that has not been seen before, and relays it over every link except the one it came from.
-    fn hear(&self, published: Published, from: Option<LinkNumber>) {
+    fn receive(&self, published: Published, from: Option<LinkNumber>) {
         {
             let mut state = self.state();
             let Some(peers) = state.relay.handle_news(&published, from) else { return };
@@ -137,8 +137,8 @@ impl News {
         }
         match published.news {
             Content::User { name, payload } => {
-                if let Some(refused) = Namesakes::refused(&name) {
-                    return self.hear_of_namesakes(&refused, &payload);
+                if let Some(refused) = NameConflicts::refused(&name) {
+                    return self.handle_name_conflict(&refused, &payload);
                 }
                 self.0.log.push(ClusterEvent::User { from: published.origin.node, name, payload });
             }
@@ -149,11 +149,11 @@ impl News {
 
     /// Handles news that a boot was refused because of a name conflict. This concerns control nodes, which
     /// that boot may dial too, and nodes with that name.
-    fn hear_of_namesakes(&self, refused: &Boot, who: &[u8]) {
+    fn handle_name_conflict(&self, refused: &Boot, details: &[u8]) {
         let is_concerned = self.state().relay.is_concerned_by(refused);
         if is_concerned {
-            self.0.links.lock().hold(Instant::now(), refused);
-            self.0.namesakes.note(&refused.node, &String::from_utf8_lossy(who));
+            self.0.links.lock().block(Instant::now(), refused);
+            self.0.name_conflicts.note(&refused.node, &String::from_utf8_lossy(details));
         }
     }
 
@@ -161,7 +161,7 @@ impl News {
     pub(crate) async fn read(self, from: LinkNumber, mut stream: Stream) {
         while let Ok(Some(frame)) = stream.source.next().await {
             match Published::from_frame(&frame) {
-                Ok(published) if published.is_within_bounds() => self.hear(published, Some(from)),
+                Ok(published) if published.is_within_bounds() => self.receive(published, Some(from)),
                 _ => return,
             }
         }

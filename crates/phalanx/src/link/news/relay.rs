@@ -103,7 +103,7 @@ mod tests {
     use bytes::Bytes;
 
     #[test]
-    fn what_was_heard_is_not_new_and_an_earlier_boot_says_nothing_new() {
+    fn duplicates_and_news_from_earlier_boots_are_not_new() {
         let boot = |generation| Boot {
             node: NodeId::new("a").unwrap(),
             generation: Generation::from_u64(generation),
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_control_node_passes_on_what_is_new_and_a_worker_only_listens() {
+    fn control_node_relays_new_news_and_worker_does_not() {
         let boot = |name| Boot { node: NodeId::new(name).unwrap(), generation: Generation::from_u64(1) };
         let [first, second, worker] = [1, 2, 3].map(LinkNumber);
         let relay = |role| {
@@ -142,9 +142,9 @@ mod tests {
         assert_eq!(control.handle_news(&own, Some(first)), None, "news that comes back is a duplicate");
         let mut other = Relay::new(boot("b"), Role::Control);
         assert_eq!(control.handle_news(&other.publish(user()), Some(first)), Some(vec![second, worker]));
-        let wish = other.publish(News::Forget { worker: boot("w").node });
+        let forget = other.publish(News::Forget { worker: boot("w").node });
         assert_eq!(
-            control.handle_news(&wish, Some(first)),
+            control.handle_news(&forget, Some(first)),
             Some(vec![second]),
             "requests to forget a worker do not go to workers"
         );

@@ -3,8 +3,8 @@
 //!
 //! `results` merges what they find, and `announcer` announces a control node through them.
 
-mod announcing;
-mod found;
+mod announcer;
+mod results;
 
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
@@ -17,26 +17,26 @@ use phalanx_discovery::{Discover, DiscoverContext, DiscoverError, DynDiscover, J
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
-pub(crate) use announcing::announce;
-pub(crate) use found::Found;
-pub use found::StrategyView;
-use found::{Answer, unresolved};
+pub(crate) use announcer::announce;
+pub(crate) use results::DiscoveryResults;
+pub use results::StrategyView;
+use results::{LookupResult, unresolved};
 
 /// The minimum interval between lookups once a node is connected. Lookups continue so that the halves of a
 /// split cluster find each other.
 const REFRESH_WHEN_CONNECTED: Duration = Duration::from_secs(30);
 
 /// The timeout for one lookup.
-const FIND_TIME_MAX: Duration = Duration::from_secs(20);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The maximum backoff after failures. Each failure doubles the backoff.
-const FAILED_PAUSE_MAX: Duration = Duration::from_secs(30);
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 /// The minimum interval between lookups, however often a strategy signals a change.
-const CHANGED_PAUSE: Duration = Duration::from_millis(250);
+const LOOKUP_INTERVAL_MIN: Duration = Duration::from_millis(250);
 
 /// The capacity of the queue of lookup results for the dialling task.
-const ANSWERS_WAITING_MAX: usize = 16;
+const RESULT_QUEUE_MAX: usize = 16;
 
 /// The task that runs the lookups of all discovery strategies.
 pub(crate) struct Discovery {
@@ -44,7 +44,7 @@ pub(crate) struct Discovery {
     context: DiscoverContext,
     /// Whether the node is connected. Lookups are less frequent while it is.
     connected: watch::Receiver<bool>,
-    answers: mpsc::Sender<Answer>,
+    lookups: mpsc::Sender<LookupResult>,
 }
 
 impl Discovery {
@@ -53,10 +53,10 @@ impl Discovery {
         strategies: Vec<DynDiscover>,
         context: DiscoverContext,
         connected: watch::Receiver<bool>,
-    ) -> (Self, Found) {
-        let (answers, receiver) = mpsc::channel(ANSWERS_WAITING_MAX);
-        let found = Found::new(&strategies, receiver);
-        (Self { strategies, context, connected, answers }, found)
+    ) -> (Self, DiscoveryResults) {
+        let (lookups, receiver) = mpsc::channel(RESULT_QUEUE_MAX);
+        let found = DiscoveryResults::new(&strategies, receiver);
+        (Self { strategies, context, connected, lookups }, found)
     }
 
     /// Runs the lookups of all strategies repeatedly, until the receiver is dropped.
@@ -70,10 +70,10 @@ impl Discovery {
         let mut failures = 0;
         loop {
             // Watch for changes from before the lookup, so that none is missed in between.
-            let mut changed = pin!(has_news(strategy, &self.context));
+            let mut changed = pin!(wait_for_change(strategy, &self.context));
             let journal = Journal::default();
             let context = self.context.clone().with_journal(journal.clone());
-            let find = timeout(FIND_TIME_MAX, caught(strategy.find(&context)));
+            let find = timeout(LOOKUP_TIMEOUT, catch_panic(strategy.find(&context)));
             let (found, has_changed) = {
                 let mut find = pin!(find);
                 tokio::select! {
@@ -86,51 +86,52 @@ impl Discovery {
             failures = if found.is_ok() { 0 } else { failures + 1 };
             let found = found.inspect_err(|error| log_failure(failures, error));
             let found = found.map_err(|error| error.to_string());
-            let answer = Answer { strategy: number, found, unresolved: unresolved(&journal.attempts()) };
-            if self.answers.send(answer).await.is_err() {
+            let result =
+                LookupResult { strategy: number, found, unresolved: unresolved(&journal.attempts()) };
+            if self.lookups.send(result).await.is_err() {
                 return;
             }
             if !has_changed {
-                let pause = self.pause(strategy.refresh(), failures, *connected.borrow_and_update());
+                let delay = self.next_delay(strategy.refresh(), failures, *connected.borrow_and_update());
                 tokio::select! {
                     biased;
                     () = changed => {}
-                    () = sleep_maybe(pause) => continue,
-                    () = is_lost(&mut connected) => {}
+                    () = sleep_maybe(delay) => continue,
+                    () = wait_for_disconnect(&mut connected) => {}
                 }
             }
-            sleep(CHANGED_PAUSE).await;
+            sleep(LOOKUP_INTERVAL_MIN).await;
         }
     }
 
     /// Returns the delay before the next lookup, or `None` to wait until something changes.
-    fn pause(&self, refresh: Refresh, failures: u32, connected: bool) -> Option<Duration> {
+    fn next_delay(&self, refresh: Refresh, failures: u32, connected: bool) -> Option<Duration> {
         if failures > 0 {
             let base = match refresh {
-                Refresh::Every(pause) => pause,
-                Refresh::Once => CHANGED_PAUSE,
+                Refresh::Every(next_delay) => next_delay,
+                Refresh::Once => LOOKUP_INTERVAL_MIN,
             };
-            let longer = base.saturating_mul(1 << (failures - 1).min(16)).min(FAILED_PAUSE_MAX.max(base));
+            let longer = base.saturating_mul(1 << (failures - 1).min(16)).min(BACKOFF_MAX.max(base));
             return Some(jittered(longer, self.context.entropy.as_ref()));
         }
         match refresh {
             Refresh::Once => None,
-            Refresh::Every(pause) if connected => {
-                Some(jittered(pause.max(REFRESH_WHEN_CONNECTED), self.context.entropy.as_ref()))
+            Refresh::Every(next_delay) if connected => {
+                Some(jittered(next_delay.max(REFRESH_WHEN_CONNECTED), self.context.entropy.as_ref()))
             }
-            Refresh::Every(pause) => Some(pause),
+            Refresh::Every(next_delay) => Some(next_delay),
         }
     }
 }
 
 /// Turns a panic into an error. A strategy may be application code, and must not bring down the node.
-async fn caught<T>(asked: impl Future<Output = Result<T, DiscoverError>>) -> Result<T, DiscoverError> {
-    let answered = AssertUnwindSafe(asked).catch_unwind().await;
-    answered.unwrap_or_else(|_| Err(DiscoverError::other("the strategy panicked")))
+async fn catch_panic<T>(call: impl Future<Output = Result<T, DiscoverError>>) -> Result<T, DiscoverError> {
+    let outcome = AssertUnwindSafe(call).catch_unwind().await;
+    outcome.unwrap_or_else(|_| Err(DiscoverError::other("the strategy panicked")))
 }
 
 /// Waits until a strategy signals that its results may have changed. Never returns if the strategy panics.
-async fn has_news(strategy: &DynDiscover, context: &DiscoverContext) {
+async fn wait_for_change(strategy: &DynDiscover, context: &DiscoverContext) {
     if AssertUnwindSafe(strategy.changed(context)).catch_unwind().await.is_err() {
         std::future::pending().await
     }
@@ -146,20 +147,20 @@ fn log_failure(failures: u32, error: &DiscoverError) {
 }
 
 /// Scales a delay by a random factor from 0.75 to 1.25, so that nodes do not all query at once.
-fn jittered(pause: Duration, entropy: &dyn Entropy) -> Duration {
-    let part = u32::try_from(entropy.bits64() % 512).expect("the remainder is below 512");
-    pause.mul_f64(0.75 + f64::from(part) / 1_024.0)
+fn jittered(delay: Duration, entropy: &dyn Entropy) -> Duration {
+    let step = u32::try_from(entropy.bits64() % 512).expect("the remainder is below 512");
+    delay.mul_f64(0.75 + f64::from(step) / 1_024.0)
 }
 
-async fn sleep_maybe(pause: Option<Duration>) {
-    match pause {
-        Some(pause) => sleep(pause).await,
+async fn sleep_maybe(delay: Option<Duration>) {
+    match delay {
+        Some(delay) => sleep(delay).await,
         None => std::future::pending().await,
     }
 }
 
 /// Waits until the node goes from connected to disconnected.
-async fn is_lost(connected: &mut watch::Receiver<bool>) {
+async fn wait_for_disconnect(connected: &mut watch::Receiver<bool>) {
     let mut before = *connected.borrow_and_update();
     loop {
         if connected.changed().await.is_err() {
@@ -185,15 +186,15 @@ mod tests {
 
     /// A strategy that returns one scripted result per lookup, and then empty results.
     struct Script {
-        answers: Mutex<Vec<Result<Vec<u16>, &'static str>>>,
+        results: Mutex<Vec<Result<Vec<u16>, &'static str>>>,
         refresh: Refresh,
         change: Arc<Notify>,
     }
 
     impl Discover for Script {
         async fn find(&self, _: &DiscoverContext) -> Result<Candidates, DiscoverError> {
-            let mut answers = self.answers.lock().unwrap();
-            let answer = if answers.is_empty() { Ok(Vec::new()) } else { answers.remove(0) };
+            let mut results = self.results.lock().unwrap();
+            let answer = if results.is_empty() { Ok(Vec::new()) } else { results.remove(0) };
             let candidate = |port| {
                 let socket = SocketAddr::from(([10, 0, 0, 1], port));
                 Candidate { address: socket.into(), socket }
@@ -210,15 +211,15 @@ mod tests {
         }
     }
 
-    struct Bench {
-        found: Found,
+    struct Fixture {
+        found: DiscoveryResults,
         change: Arc<Notify>,
         connected: watch::Sender<bool>,
     }
 
-    fn run(refresh: Refresh, answers: Vec<Result<Vec<u16>, &'static str>>) -> Bench {
+    fn run(refresh: Refresh, results: Vec<Result<Vec<u16>, &'static str>>) -> Fixture {
         let change = Arc::new(Notify::new());
-        let script = Script { answers: Mutex::new(answers), refresh, change: change.clone() };
+        let script = Script { results: Mutex::new(results), refresh, change: change.clone() };
         let other = phalanx_discovery::StaticPeers::new([SocketAddr::from(([10, 0, 0, 9], 9))]);
         let resolver = Arc::new(phalanx_discovery::HostResolver::new());
         let context = DiscoverContext::new(resolver, Arc::new(SystemEntropy::new()));
@@ -226,55 +227,55 @@ mod tests {
         let strategies = vec![DynDiscover::new(script), DynDiscover::new(other)];
         let (discovery, found) = Discovery::new(strategies, context, receiver);
         tokio::spawn(discovery.run());
-        Bench { found, change, connected }
+        Fixture { found, change, connected }
     }
 
-    impl Bench {
+    impl Fixture {
         /// Waits until the scripted strategy has run `lookups` times, and returns the ports that were found.
         async fn after(&mut self, lookups: u64) -> Vec<u16> {
             while self.found.views()[0].lookups < lookups || self.found.views()[1].lookups == 0 {
                 self.found.next().await.unwrap();
             }
-            self.found.places().iter().map(|place| place.socket.port()).collect()
+            self.found.targets().iter().map(|target| target.socket.port()).collect()
         }
     }
 
     const OFTEN: Refresh = Refresh::Every(Duration::from_secs(5));
 
     #[tokio::test(start_paused = true)]
-    async fn a_failure_keeps_what_was_found_and_hides_no_other_strategy() {
-        let mut bench = run(OFTEN, vec![Ok(vec![1, 2]), Err("broken"), Ok(vec![2])]);
-        assert_eq!(bench.after(1).await, [1, 2, 9]);
-        assert_eq!(bench.after(2).await, [1, 2, 9]);
-        let view = &bench.found.views()[0];
+    async fn failure_keeps_previous_results_and_those_of_other_strategies() {
+        let mut fixture = run(OFTEN, vec![Ok(vec![1, 2]), Err("broken"), Ok(vec![2])]);
+        assert_eq!(fixture.after(1).await, [1, 2, 9]);
+        assert_eq!(fixture.after(2).await, [1, 2, 9]);
+        let view = &fixture.found.views()[0];
         assert_eq!((view.name, view.found), ("Script", 2));
         assert!(view.error.as_deref().is_some_and(|error| error.contains("broken")));
-        assert_eq!(bench.after(3).await, [2, 9], "a success replaces what that strategy found");
+        assert_eq!(fixture.after(3).await, [2, 9], "a success replaces what that strategy found");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_change_and_a_lost_connection_are_looked_at_at_once() {
-        let mut bench = run(Refresh::Once, vec![Err("not yet"), Ok(vec![1]), Ok(vec![2]), Ok(vec![3])]);
-        assert_eq!(bench.after(2).await, [1, 9], "a one-time lookup is retried until it succeeds");
+    async fn change_or_disconnect_triggers_an_immediate_lookup() {
+        let mut fixture = run(Refresh::Once, vec![Err("not yet"), Ok(vec![1]), Ok(vec![2]), Ok(vec![3])]);
+        assert_eq!(fixture.after(2).await, [1, 9], "a one-time lookup is retried until it succeeds");
         let start = tokio::time::Instant::now();
-        assert!(timeout(Duration::from_secs(3_600), bench.after(3)).await.is_err());
-        bench.change.notify_one();
-        assert_eq!(bench.after(3).await, [2, 9]);
-        bench.connected.send_replace(true);
+        assert!(timeout(Duration::from_secs(3_600), fixture.after(3)).await.is_err());
+        fixture.change.notify_one();
+        assert_eq!(fixture.after(3).await, [2, 9]);
+        fixture.connected.send_replace(true);
         tokio::task::yield_now().await;
-        bench.connected.send_replace(false);
-        assert_eq!(bench.after(4).await, [3, 9]);
+        fixture.connected.send_replace(false);
+        assert_eq!(fixture.after(4).await, [3, 9]);
         assert!(start.elapsed() < Duration::from_secs(3_602));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_is_connected_asks_seldom() {
-        let mut bench = run(OFTEN, vec![]);
-        bench.after(3).await;
-        bench.connected.send_replace(true);
-        bench.after(4).await;
+    async fn connected_node_looks_up_less_often() {
+        let mut fixture = run(OFTEN, vec![]);
+        fixture.after(3).await;
+        fixture.connected.send_replace(true);
+        fixture.after(4).await;
         let start = tokio::time::Instant::now();
-        bench.after(6).await;
+        fixture.after(6).await;
         assert!(start.elapsed() > Duration::from_secs(2 * 22), "{:?}", start.elapsed());
     }
 
@@ -291,7 +292,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_strategy_that_panics_has_failed_and_is_asked_again() {
+    async fn panicking_strategy_counts_as_failed_and_is_retried() {
         let resolver = Arc::new(phalanx_discovery::HostResolver::new());
         let context = DiscoverContext::new(resolver, Arc::new(SystemEntropy::new()));
         let (_connected, receiver) = watch::channel(false);

@@ -27,20 +27,20 @@ use phalanx_transport::{CloseReason, DialError};
 use tokio::sync::{SetOnce, mpsc, watch};
 use tokio::time::Instant;
 
-use super::dial::{log_failure, place, places};
-use super::discovery::{Found, StrategyView};
+use super::connectivity::{ConnectivityReporter, Reasons};
+use super::dial::{ip_target, log_failure, resolve_targets};
+use super::dial_target::DialTarget;
+use super::discovery::{DiscoveryResults, StrategyView};
 use super::node::{LostWorker, Node};
-use super::place::Place;
-use super::unreached::{Reasons, Unreached};
 pub use sockets::SocketView;
 use sockets::{DIALS_MAX, Sockets};
 
 /// How often the mesh checks for missing links.
-const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How often the host names of members are resolved again, because a member may restart elsewhere under the
 /// same name.
-const NAMES_INTERVAL: Duration = Duration::from_secs(30);
+const RESOLVE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The state of a node's discovery of control nodes, for display.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -54,49 +54,49 @@ pub struct DiscoveryView {
 pub(crate) struct Mesh {
     node: Arc<Node>,
     resolver: Arc<dyn Resolver>,
-    found: Found,
+    discovered: DiscoveryResults,
     view: watch::Receiver<Arc<ClusterView>>,
     sockets: Sockets,
     /// The address of each control node's most recent link.
-    linked_at: BTreeMap<NodeId, Place>,
+    linked_at: BTreeMap<NodeId, DialTarget>,
     lost_workers: mpsc::Receiver<LostWorker>,
-    names_at: Instant,
-    look_at: Instant,
-    told: MeshTold,
+    resolve_at: Instant,
+    check_at: Instant,
+    outputs: MeshOutputs,
     is_connected: bool,
 }
 
 /// The channels through which the mesh reports its state.
-pub(crate) struct MeshTold {
+pub(crate) struct MeshOutputs {
     /// Whether the node is connected to another control node.
     pub(crate) connected: watch::Sender<bool>,
     pub(crate) discovery: watch::Sender<Arc<DiscoveryView>>,
-    pub(crate) unreached: Unreached,
+    pub(crate) connectivity: ConnectivityReporter,
 }
 
-pub(crate) type Dialled = (Place, Result<NodeId, DialError>);
+pub(crate) type Dialled = (DialTarget, Result<NodeId, DialError>);
 
 impl Mesh {
     pub(crate) fn new(
         node: Arc<Node>,
         resolver: Arc<dyn Resolver>,
-        found: Found,
+        discovered: DiscoveryResults,
         view: watch::Receiver<Arc<ClusterView>>,
         lost_workers: mpsc::Receiver<LostWorker>,
-        told: MeshTold,
+        outputs: MeshOutputs,
     ) -> Self {
         let now = Instant::now();
         Self {
             node,
             resolver,
-            found,
+            discovered,
             view,
             sockets: Sockets::default(),
             linked_at: BTreeMap::new(),
             lost_workers,
-            names_at: now,
-            look_at: now,
-            told,
+            resolve_at: now,
+            check_at: now,
+            outputs,
             is_connected: false,
         }
     }
@@ -110,29 +110,29 @@ impl Mesh {
             if self.view.has_changed().unwrap_or(false) {
                 names = self.learn_from_roster();
             }
-            if lookups.is_empty() && Instant::now() >= self.names_at && !names.is_empty() {
+            if lookups.is_empty() && Instant::now() >= self.resolve_at && !names.is_empty() {
                 lookups.push(look_up(names.clone(), self.resolver.clone()));
             }
-            for place in self.due(DIALS_MAX.saturating_sub(dials.len())) {
+            for dial_target in self.due(DIALS_MAX.saturating_sub(dials.len())) {
                 let node = self.node.clone();
-                dials.push(async move { dial(node, place, &SetOnce::new()).await });
+                dials.push(async move { dial(node, dial_target, &SetOnce::new()).await });
             }
-            if Instant::now() >= self.look_at {
+            if Instant::now() >= self.check_at {
                 // This scans all links and sockets, so it is rate-limited.
-                self.look_at = Instant::now() + LOOK_INTERVAL;
+                self.check_at = Instant::now() + CHECK_INTERVAL;
                 self.learn_from_links();
-                if self.found.take_confirmed() {
-                    self.sockets.handle_listed(Instant::now(), self.found.places());
+                if self.discovered.take_confirmed() {
+                    self.sockets.handle_listed(Instant::now(), self.discovered.targets());
                 }
-                self.tell();
+                self.publish_state();
             }
             tokio::select! {
                 biased;
-                Some((place, result)) = dials.next() => self.handle_dialled(place, &result),
-                Some(found) = lookups.next() => self.handle_names(found),
-                Some(()) = self.found.news() => self.sockets.handle_listed(Instant::now(), self.found.places()),
+                Some((dial_target, result)) = dials.next() => self.handle_dialled(dial_target, &result),
+                Some(resolved) = lookups.next() => self.handle_names(resolved),
+                Some(()) = self.discovered.changed() => self.sockets.handle_listed(Instant::now(), self.discovered.targets()),
                 Some(lost) = self.lost_workers.recv() => self.sockets.handle_lost_worker(Instant::now(), lost),
-                () = tokio::time::sleep(LOOK_INTERVAL) => {}
+                () = tokio::time::sleep(CHECK_INTERVAL) => {}
             }
         }
     }
@@ -141,7 +141,7 @@ impl Mesh {
     /// have left are not dialled, but those that are down are, so that partitions heal.
     fn learn_from_roster(&mut self) -> Vec<(Address, NodeId)> {
         let now = Instant::now();
-        self.names_at = now;
+        self.resolve_at = now;
         let view = self.view.borrow_and_update().clone();
         let me = self.node.boot.node.clone();
         let mut names = Vec::new();
@@ -154,8 +154,8 @@ impl Mesh {
                 continue;
             }
             for address in &entry.addresses {
-                match place(address) {
-                    Some(place) => self.sockets.learn_member(now, place, &entry.node),
+                match ip_target(address) {
+                    Some(dial_target) => self.sockets.learn_member(now, dial_target, &entry.node),
                     None => names.push((address.clone(), entry.node.clone())),
                 }
             }
@@ -176,32 +176,33 @@ impl Mesh {
         let mut linked_at = std::mem::take(&mut self.linked_at);
         let view = self.view.borrow().clone();
         linked_at.retain(|node, _| view.member(node).is_some_and(|member| member.liveness != Liveness::Left));
-        for (node, place) in &linked_at {
-            self.sockets.learn_member(Instant::now(), *place, node);
+        for (node, dial_target) in &linked_at {
+            self.sockets.learn_member(Instant::now(), *dial_target, node);
         }
         self.linked_at = linked_at;
     }
 
     /// Publishes the node's connectivity and discovery state, if they have changed.
-    fn tell(&mut self) {
+    fn publish_state(&mut self) {
         let connected = {
             let links = self.node.links.lock();
             let view = self.view.borrow();
             view.roster.entries().iter().any(|entry| links.has(&entry.node))
         };
         self.is_connected = connected;
-        self.told.connected.send_if_modified(|told| std::mem::replace(told, connected) != connected);
+        self.outputs.connected.send_if_modified(|current| std::mem::replace(current, connected) != connected);
         if connected {
-            self.told.unreached.reached();
+            self.outputs.connectivity.reached();
         } else {
             let reasons = self.reasons();
-            self.told.unreached.look(&reasons);
+            self.outputs.connectivity.report(&reasons);
         }
-        let view = DiscoveryView { strategies: self.found.views().to_vec(), sockets: self.sockets.shown() };
-        self.told.discovery.send_if_modified(|told| {
-            let changes = **told != view;
+        let view =
+            DiscoveryView { strategies: self.discovered.views().to_vec(), sockets: self.sockets.shown() };
+        self.outputs.discovery.send_if_modified(|current| {
+            let changes = **current != view;
             if changes {
-                *told = Arc::new(view);
+                *current = Arc::new(view);
             }
             changes
         });
@@ -211,62 +212,66 @@ impl Mesh {
     /// expected.
     fn reasons(&self) -> Reasons {
         let (me, view) = (&self.node.boot.node, self.view.borrow());
-        let listed: BTreeSet<Place> = self.found.places().iter().copied().collect();
+        let listed: BTreeSet<DialTarget> = self.discovered.targets().iter().copied().collect();
         let is_gone = |node: &NodeId| {
             node == me || view.member(node).is_some_and(|member| member.liveness == Liveness::Left)
         };
         let others = || self.sockets.expected(&listed).filter(|(_, known)| !known.node.is_some_and(is_gone));
-        let failed = others().filter_map(|(place, known)| Some((place.to_string(), known.error?.to_owned())));
+        let failed = others()
+            .filter_map(|(dial_target, known)| Some((dial_target.to_string(), known.error?.to_owned())));
         Reasons {
-            why: failed.chain(self.found.failures()).collect(),
+            why: failed.chain(self.discovered.failures()).collect(),
             is_incomplete: others().any(|(_, known)| known.error.is_none()),
         }
     }
 
-    fn handle_names(&mut self, found: Vec<(Place, NodeId)>) {
+    fn handle_names(&mut self, resolved: Vec<(DialTarget, NodeId)>) {
         let now = Instant::now();
-        self.names_at = now + NAMES_INTERVAL;
-        for (place, node) in found {
-            self.sockets.learn_member(now, place, &node);
+        self.resolve_at = now + RESOLVE_INTERVAL;
+        for (dial_target, node) in resolved {
+            self.sockets.learn_member(now, dial_target, &node);
         }
     }
 
     /// Returns up to `capacity` targets to dial now. Skips nodes that are linked or already being dialled.
-    fn due(&mut self, room: usize) -> Vec<Place> {
-        if self.node.namesakes.rests_until().is_some() {
+    fn due(&mut self, capacity: usize) -> Vec<DialTarget> {
+        if self.node.name_conflicts.backoff_until().is_some() {
             return Vec::new();
         }
         let (view, links) = (self.view.borrow(), self.node.links.lock());
-        let needs_none = |node: &NodeId| links.has(node) || (planted!("no-redial") && !view.is_alive(node));
-        self.sockets.due(Instant::now(), room, &self.node.boot.node, needs_none)
+        let needs_no_dial =
+            |node: &NodeId| links.has(node) || (planted!("no-redial") && !view.is_alive(node));
+        self.sockets.due(Instant::now(), capacity, &self.node.boot.node, needs_no_dial)
     }
 
-    fn handle_dialled(&mut self, place: Place, result: &Result<NodeId, DialError>) {
+    fn handle_dialled(&mut self, dial_target: DialTarget, result: &Result<NodeId, DialError>) {
         let me = &self.node.boot.node;
-        let Some(is_news) = self.sockets.handle_dialled(Instant::now(), place, result, me) else { return };
+        let Some(is_new) = self.sockets.handle_dialled(Instant::now(), dial_target, result, me) else {
+            return;
+        };
         let answered = match result {
             Ok(node) => node,
             Err(DialError::Myself) => me,
             // While no control node is reachable, one warning covers all failed dials.
-            Err(error) => return log_failure(place, error, self.is_connected && is_news),
+            Err(error) => return log_failure(dial_target, error, self.is_connected && is_new),
         };
         // Any other node that was last linked at this address has moved.
-        self.linked_at.retain(|node, at| *at != place || node == answered);
+        self.linked_at.retain(|node, at| *at != dial_target || node == answered);
     }
 }
 
 /// Resolves the addresses of members that advertise a host name.
-async fn look_up(names: Vec<(Address, NodeId)>, resolver: Arc<dyn Resolver>) -> Vec<(Place, NodeId)> {
-    let mut found = Vec::new();
+async fn look_up(names: Vec<(Address, NodeId)>, resolver: Arc<dyn Resolver>) -> Vec<(DialTarget, NodeId)> {
+    let mut resolved = Vec::new();
     for (address, node) in names {
-        let places = places(&address, resolver.as_ref()).await;
-        found.extend(places.into_iter().map(|place| (place, node.clone())));
+        let targets = resolve_targets(&address, resolver.as_ref()).await;
+        resolved.extend(targets.into_iter().map(|dial_target| (dial_target, node.clone())));
     }
-    found
+    resolved
 }
 
-pub(crate) async fn dial(node: Arc<Node>, place: Place, answered: &SetOnce<()>) -> Dialled {
-    let dialled = place.dial(&node.endpoint, answered).await;
+pub(crate) async fn dial(node: Arc<Node>, dial_target: DialTarget, answered: &SetOnce<()>) -> Dialled {
+    let dialled = dial_target.dial(&node.endpoint, answered).await;
     node.links.counts().note_dialled(&dialled);
     if let Err(DialError::Stale { known }) = &dialled {
         node.end_as_stale(*known);
@@ -277,5 +282,5 @@ pub(crate) async fn dial(node: Arc<Node>, place: Place, answered: &SetOnce<()>) 
         // The peer has this node's name. Treat that as a failure, so that it is retried with backoff.
         if peer == me { Err(DialError::Refused(CloseReason::Duplicate)) } else { Ok(peer) }
     });
-    (place, result)
+    (dial_target, result)
 }

@@ -10,16 +10,16 @@ use phalanx_jobs::LOST_PROXY_KEPT;
 use phalanx_transport::DialError;
 use tokio::time::Instant;
 
+use crate::peering::connectivity::reason;
+use crate::peering::dial_target::DialTarget;
 use crate::peering::node::LostWorker;
-use crate::peering::place::Place;
-use crate::peering::unreached::reason;
 
 /// The initial backoff between dials of one socket. The maximum follows.
-const PAUSE_MIN: Duration = Duration::from_millis(250);
-const PAUSE_MAX: Duration = Duration::from_secs(10);
+const BACKOFF_MIN: Duration = Duration::from_millis(250);
+const BACKOFF_MAX: Duration = Duration::from_secs(10);
 
 /// How long a worker whose link was cut gets to reconnect before it is dialled.
-const WORKER_PAUSE: Duration = Duration::from_secs(2);
+const WORKER_DIAL_DELAY: Duration = Duration::from_secs(2);
 
 /// The table size above which lost workers are not added. It is far more than the number of control nodes in
 /// a cluster.
@@ -30,7 +30,7 @@ const SOCKETS_MAX: usize = 4_096;
 const DISCOVERED_MAX: usize = 8_192;
 
 /// How long a socket is still dialled after discovery stops listing it.
-const UNLISTED_KEPT: Duration = Duration::from_secs(600);
+const UNLISTED_TTL: Duration = Duration::from_secs(600);
 
 /// The maximum number of concurrent dials.
 pub(super) const DIALS_MAX: usize = 32;
@@ -53,7 +53,7 @@ pub struct SocketView {
 struct Socket {
     /// The node that last responded at this socket, or is expected there.
     node: Option<NodeId>,
-    pause: Duration,
+    backoff: Duration,
     due_at: Instant,
     dialling: bool,
     /// When to stop dialling this socket, or `None` for never.
@@ -68,10 +68,10 @@ struct Socket {
 
 /// The sockets at which other nodes may be, with their dial state.
 #[derive(Default)]
-pub(super) struct Sockets(BTreeMap<Place, Socket>);
+pub(super) struct Sockets(BTreeMap<DialTarget, Socket>);
 
 /// The expected node and the last dial error of a socket.
-pub(super) struct Known<'a> {
+pub(super) struct DialStatus<'a> {
     /// The node that last responded at this socket, or is expected there.
     pub(super) node: Option<&'a NodeId>,
     /// The reason why the last dial failed, if it did.
@@ -81,16 +81,16 @@ pub(super) struct Known<'a> {
 impl Sockets {
     /// Applies the current list from discovery. Sockets that are no longer listed expire after
     /// [`UNLISTED_TTL`].
-    pub(super) fn handle_listed(&mut self, now: Instant, listed: &[Place]) {
-        let present: BTreeSet<&Place> = listed.iter().collect();
-        for (place, known) in &mut self.0 {
-            if known.until.is_none() && !known.is_member && !present.contains(place) {
-                known.until = Some(now + UNLISTED_KEPT);
+    pub(super) fn handle_listed(&mut self, now: Instant, listed: &[DialTarget]) {
+        let present: BTreeSet<&DialTarget> = listed.iter().collect();
+        for (target, known) in &mut self.0 {
+            if known.until.is_none() && !known.is_member && !present.contains(target) {
+                known.until = Some(now + UNLISTED_TTL);
             }
         }
-        for place in listed {
-            if self.0.len() < DISCOVERED_MAX || self.0.contains_key(place) {
-                self.learn(now, *place).until = None;
+        for target in listed {
+            if self.0.len() < DISCOVERED_MAX || self.0.contains_key(target) {
+                self.learn(now, *target).until = None;
             }
         }
     }
@@ -102,17 +102,17 @@ impl Sockets {
         }
     }
 
-    pub(super) fn learn_member(&mut self, now: Instant, place: Place, node: &NodeId) {
-        let known = self.learn(now, place);
+    pub(super) fn learn_member(&mut self, now: Instant, target: DialTarget, node: &NodeId) {
+        let known = self.learn(now, target);
         known.node = Some(node.clone());
         (known.is_member, known.is_worker) = (true, false);
         known.until = None;
     }
 
-    fn learn(&mut self, now: Instant, place: Place) -> &mut Socket {
-        self.0.entry(place).or_insert_with(|| Socket {
+    fn learn(&mut self, now: Instant, target: DialTarget) -> &mut Socket {
+        self.0.entry(target).or_insert_with(|| Socket {
             node: None,
-            pause: PAUSE_MIN,
+            backoff: BACKOFF_MIN,
             due_at: now,
             dialling: false,
             until: None,
@@ -128,8 +128,8 @@ impl Sockets {
         if self.0.len() < SOCKETS_MAX {
             self.0.entry(lost.socket.into()).or_insert(Socket {
                 node: Some(lost.node),
-                pause: PAUSE_MIN,
-                due_at: now + WORKER_PAUSE,
+                backoff: BACKOFF_MIN,
+                due_at: now + WORKER_DIAL_DELAY,
                 dialling: false,
                 until: Some(now + LOST_PROXY_KEPT),
                 is_member: false,
@@ -144,30 +144,31 @@ impl Sockets {
     pub(super) fn due(
         &mut self,
         now: Instant,
-        room: usize,
+        capacity: usize,
         me: &NodeId,
-        needs_none: impl Fn(&NodeId) -> bool,
-    ) -> Vec<Place> {
+        needs_no_dial: impl Fn(&NodeId) -> bool,
+    ) -> Vec<DialTarget> {
         self.0.retain(|_, known| known.dialling || known.until.is_none_or(|until| now < until));
-        let under_way = || self.0.values().filter(|known| known.dialling);
-        let mut busy: BTreeSet<NodeId> = under_way().filter_map(|known| known.node.clone()).collect();
+        let in_flight = || self.0.values().filter(|known| known.dialling);
+        let mut busy: BTreeSet<NodeId> = in_flight().filter_map(|known| known.node.clone()).collect();
         busy.insert(me.clone());
-        let workers = under_way().filter(|known| known.is_worker).count();
-        let mut room_for_workers = (DIALS_MAX / 2).saturating_sub(workers);
-        let mut waiting: Vec<(&Place, &mut Socket)> =
+        let workers = in_flight().filter(|known| known.is_worker).count();
+        let mut worker_slots = (DIALS_MAX / 2).saturating_sub(workers);
+        let mut waiting: Vec<(&DialTarget, &mut Socket)> =
             self.0.iter_mut().filter(|(_, known)| !known.dialling && known.due_at <= now).collect();
         // Dial the longest-waiting address first, so that a node's dead addresses cannot starve its good one.
         // Control nodes come before lost workers, so that many of those cannot keep the control nodes apart.
         waiting.sort_by_key(|(_, known)| (known.is_worker, known.due_at));
         let mut due = Vec::new();
-        for (place, known) in waiting {
-            let is_out = known.node.as_ref().is_some_and(|node| busy.contains(node) || needs_none(node));
-            let has_room = due.len() < room && (!known.is_worker || room_for_workers > 0);
-            if has_room && !is_out {
-                room_for_workers -= usize::from(known.is_worker);
+        for (target, known) in waiting {
+            let is_skipped =
+                known.node.as_ref().is_some_and(|node| busy.contains(node) || needs_no_dial(node));
+            let has_capacity = due.len() < capacity && (!known.is_worker || worker_slots > 0);
+            if has_capacity && !is_skipped {
+                worker_slots -= usize::from(known.is_worker);
                 known.dialling = true;
                 busy.extend(known.node.clone());
-                due.push(*place);
+                due.push(*target);
             }
         }
         due
@@ -178,45 +179,50 @@ impl Sockets {
     pub(super) fn handle_dialled(
         &mut self,
         now: Instant,
-        place: Place,
+        target: DialTarget,
         result: &Result<NodeId, DialError>,
         me: &NodeId,
     ) -> Option<bool> {
-        let known = self.0.get_mut(&place)?;
+        let known = self.0.get_mut(&target)?;
         known.dialling = false;
-        let mut is_news = false;
+        let mut is_new = false;
         match result {
             // A socket with an expiry, such as a lost worker's, is not dialled again after a success.
             Ok(_) if known.until.is_some() => known.until = Some(now),
             Ok(node) => {
                 known.node = Some(node.clone());
-                known.pause = PAUSE_MIN;
+                known.backoff = BACKOFF_MIN;
                 known.error = None;
             }
             Err(DialError::Myself) => known.node = Some(me.clone()),
             Err(error) => {
                 let why = Some(reason(error));
-                is_news = known.error != why;
+                is_new = known.error != why;
                 known.error = why;
-                known.pause = (known.pause * 2).min(PAUSE_MAX);
+                known.backoff = (known.backoff * 2).min(BACKOFF_MAX);
             }
         }
-        known.due_at = now + known.pause;
-        Some(is_news)
+        known.due_at = now + known.backoff;
+        Some(is_new)
     }
 
     /// Returns the sockets of members, and those that discovery lists.
-    pub(super) fn expected(&self, listed: &BTreeSet<Place>) -> impl Iterator<Item = (&Place, Known<'_>)> {
-        let expected = self.0.iter().filter(move |(place, known)| known.is_member || listed.contains(place));
-        expected
-            .map(|(place, known)| (place, Known { node: known.node.as_ref(), error: known.error.as_deref() }))
+    pub(super) fn expected(
+        &self,
+        listed: &BTreeSet<DialTarget>,
+    ) -> impl Iterator<Item = (&DialTarget, DialStatus<'_>)> {
+        let expected =
+            self.0.iter().filter(move |(target, known)| known.is_member || listed.contains(target));
+        expected.map(|(target, known)| {
+            (target, DialStatus { node: known.node.as_ref(), error: known.error.as_deref() })
+        })
     }
 
     /// Returns the sockets that do not expire, for display.
     pub(super) fn shown(&self) -> Vec<SocketView> {
         let shown = self.0.iter().filter(|(_, known)| known.until.is_none()).take(SHOWN_MAX);
-        let view = |(place, known): (&Place, &Socket)| SocketView {
-            socket: place.socket,
+        let view = |(target, known): (&DialTarget, &Socket)| SocketView {
+            socket: target.socket,
             node: known.node.clone(),
             error: known.error.clone(),
         };

@@ -9,10 +9,10 @@ use super::*;
 use crate::{Config, Control, Secret, SystemEntropy};
 
 /// The timeout for each step of a test, generous enough for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Starts a control node without discovery, which advertises a port on which nothing listens.
-async fn astray(secret: &Secret, name: &str, port: u16) -> Control {
+async fn start_with_wrong_address(secret: &Secret, name: &str, port: u16) -> Control {
     let builder = Control::builder("astray", secret).id(name).listen("127.0.0.1:0").config(Config::local());
     builder.advertise([Address::from(SocketAddr::from(([127, 0, 0, 1], port)))]).start().await.unwrap()
 }
@@ -20,7 +20,7 @@ async fn astray(secret: &Secret, name: &str, port: u16) -> Control {
 /// Waits until `control` has a link to another control node with an ID above `former`.
 async fn link_after(control: &Control, former: u64) -> Link {
     let gossip = &control.node.control.as_ref().unwrap().gossip;
-    let looking = async {
+    let wait = async {
         loop {
             if let Some(link) = gossip.links().into_iter().find(|link| link.id().as_u64() > former) {
                 return link;
@@ -28,20 +28,21 @@ async fn link_after(control: &Control, former: u64) -> Link {
             sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(PATIENCE, looking).await.expect("a link is established")
+    timeout(TIMEOUT, wait).await.expect("a link is established")
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_wrong_record_does_not_part_two_that_were_linked() {
+async fn wrong_roster_address_does_not_separate_nodes_that_were_linked() {
     let secret = Secret::generate(&SystemEntropy::new());
-    let (a, b) = (astray(&secret, "a", 1).await, astray(&secret, "b", 2).await);
+    let (a, b) =
+        (start_with_wrong_address(&secret, "a", 1).await, start_with_wrong_address(&secret, "b", 2).await);
     a.connect(&b.local_addr().to_string()).await.unwrap();
     let link = link_after(&a, 0).await;
-    let is_there = |view: &Arc<DiscoveryView>| {
+    let is_listed = |view: &Arc<DiscoveryView>| {
         view.sockets.iter().any(|known| known.socket == b.local_addr() && known.node.as_ref() == Some(b.id()))
     };
     let mut discovery = a.discovery();
-    timeout(PATIENCE, discovery.wait_for(is_there))
+    timeout(TIMEOUT, discovery.wait_for(is_listed))
         .await
         .expect("the address of the link is remembered")
         .unwrap();

@@ -13,12 +13,12 @@
 //! `relief` monitors the breaks, `framework_task` defers the framework's wake-ups during them, and `idle`
 //! decides when the thread sleeps.
 
-mod part;
-mod patience;
+mod framework_task;
+mod idle;
 mod relief;
+mod spin;
 #[cfg(test)]
 mod tests;
-mod waits;
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -38,9 +38,9 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::time::Instant;
 
 use super::user_threads::UserThreads;
-use part::Part;
+use framework_task::FrameworkTask;
+use idle::IdleState;
 use relief::start_watcher;
-use waits::Waits;
 
 /// The maximum number of work items queued for the next break: what one turn of the framework produces. The
 /// excess goes to the user threads.
@@ -55,24 +55,24 @@ const QUICK_MAX: Duration = Duration::from_micros(50);
 
 /// The initial and maximum number of work items that go to the user threads after a slow break. The number
 /// doubles each time, so that code which is rarely fast is rarely tried inline.
-const AWAY: (u32, u32) = (64, 65_536);
+const OFFLOAD_COUNT: (u32, u32) = (64, 65_536);
 
 thread_local! {
     /// The node and break that the current thread is running.
-    static PLACE: Cell<Place> = const { Cell::new(Place { node: 0, pause: 0 }) };
+    static CONTEXT: Cell<ThreadContext> = const { Cell::new(ThreadContext { node: 0, break_number: 0 }) };
 }
 
 /// Identifies the node and break that a thread is running.
 #[derive(Debug, Clone, Copy)]
-struct Place {
+struct ThreadContext {
     /// The address of the [`Shared`] state of the node that the thread runs, or 0 on any other thread.
     node: usize,
     /// The number of the thread's current break, or 0 while it is inside the runtime.
-    pause: u64,
+    break_number: u64,
 }
 
 /// A piece of application code that is ready to run.
-enum Due {
+enum WorkItem {
     New(Work),
     Woken(Runnable),
 }
@@ -84,8 +84,8 @@ struct Shared {
     system: Handle,
     user: UserThreads,
     waiting: Mutex<Waiting>,
-    waits: Arc<Waits>,
-    is_over: AtomicBool,
+    idle: Arc<IdleState>,
+    is_stopped: AtomicBool,
     /// A counter that is odd during a break. A relieved thread finds that it has changed when it returns.
     breaks: AtomicU64,
     /// The thread that monitors breaks. `is_watched` is whether it is currently active.
@@ -100,11 +100,11 @@ struct Shared {
 struct Waiting {
     /// The wakers of framework tasks that were woken during the break.
     woken: Vec<Waker>,
-    due: VecDeque<Due>,
+    due: VecDeque<WorkItem>,
     /// How many of the next work items go to the user threads.
-    away: u32,
+    offload_remaining: u32,
     /// How many work items were offloaded after the last slow break.
-    away_before: u32,
+    offload_count: u32,
 }
 
 /// The reason why the node thread leaves the runtime.
@@ -116,8 +116,8 @@ enum Leave {
 impl NodeThread {
     /// Starts the node thread, its watcher and the user threads.
     pub(crate) fn start() -> io::Result<Self> {
-        let (waits, mut runtime) = (Waits::new(), Builder::new_current_thread());
-        waits.guide(&mut runtime);
+        let (idle, mut runtime) = (IdleState::new(), Builder::new_current_thread());
+        idle.install_hooks(&mut runtime);
         let runtime = runtime.enable_all().build()?;
         let system = runtime.handle().clone();
         let user = UserThreads::start(system.clone())?;
@@ -125,8 +125,8 @@ impl NodeThread {
             system,
             user,
             waiting: Mutex::default(),
-            waits,
-            is_over: AtomicBool::new(false),
+            idle,
+            is_stopped: AtomicBool::new(false),
             breaks: AtomicU64::new(0),
             watcher: Mutex::default(),
             is_watched: AtomicBool::new(false),
@@ -140,11 +140,11 @@ impl NodeThread {
     }
 
     pub(crate) fn spawn(&self, work: Work) {
-        self.0.system.spawn(Part { shared: self.0.clone(), work, waker: None });
+        self.0.system.spawn(FrameworkTask { shared: self.0.clone(), work, waker: None });
     }
 
     pub(crate) fn spawn_user(&self, work: Work) {
-        self.0.go_on(Due::New(work));
+        self.0.schedule(WorkItem::New(work));
     }
 
     pub(crate) fn spawn_blocking(&self, work: Box<dyn FnOnce() + Send>) {
@@ -164,10 +164,10 @@ impl NodeThread {
 
 impl Drop for NodeThread {
     fn drop(&mut self) {
-        self.0.is_over.store(true, Ordering::Release);
-        self.0.waits.leaver.wake();
+        self.0.is_stopped.store(true, Ordering::Release);
+        self.0.idle.leave_waker.wake();
         self.0.wake_watcher();
-        self.0.user.end();
+        self.0.user.shut_down();
         // Drop the queued work. Work that is woken from now on has no thread to run it, and is dropped too.
         let left = std::mem::take(&mut self.0.waiting().due);
         drop(left);
@@ -184,17 +184,17 @@ impl Shared {
     }
 
     /// Schedules a work item, on the node thread if possible and otherwise on the user threads.
-    fn go_on(self: &Arc<Self>, due: Due) {
-        if let Some(due) = self.keep(due) {
-            self.give_away(due);
+    fn schedule(self: &Arc<Self>, due: WorkItem) {
+        if let Some(due) = self.try_queue(due) {
+            self.offload(due);
         }
     }
 
     /// Sends a work item to the user threads.
-    fn give_away(self: &Arc<Self>, due: Due) {
+    fn offload(self: &Arc<Self>, due: WorkItem) {
         let runnable = match due {
-            Due::New(work) => self.task(work),
-            Due::Woken(runnable) => runnable,
+            WorkItem::New(work) => self.task(work),
+            WorkItem::Woken(runnable) => runnable,
         };
         self.user.spawn(Box::pin(async move {
             runnable.run();
@@ -206,12 +206,12 @@ impl Shared {
         let shared = self.clone();
         // Most handlers await once and then respond. That last step belongs on the node thread, whichever
         // thread woke them.
-        let comes_home = AtomicBool::new(self.has(PLACE.get()));
+        let resumes_inline = AtomicBool::new(self.is_in_break(CONTEXT.get()));
         let (runnable, task) = async_task::spawn(work, move |runnable| {
-            if comes_home.swap(false, Ordering::Relaxed) {
-                shared.come_home(runnable);
+            if resumes_inline.swap(false, Ordering::Relaxed) {
+                shared.resume_inline(runnable);
             } else {
-                shared.go_on(Due::Woken(runnable));
+                shared.schedule(WorkItem::Woken(runnable));
             }
         });
         task.detach();
@@ -220,65 +220,67 @@ impl Shared {
 
     /// Queues a work item for the current or next break. Returns the item if the caller is not on the node
     /// thread, or if it must be offloaded.
-    fn keep(self: &Arc<Self>, due: Due) -> Option<Due> {
-        let place = PLACE.get();
-        if place.node != self.address() {
+    fn try_queue(self: &Arc<Self>, due: WorkItem) -> Option<WorkItem> {
+        let context = CONTEXT.get();
+        if context.node != self.address() {
             return Some(due);
         }
         let mut waiting = self.waiting();
-        if waiting.away > 0 {
-            waiting.away -= 1;
+        if waiting.offload_remaining > 0 {
+            waiting.offload_remaining -= 1;
             return Some(due);
         }
         // No thread drains the queue after the node has stopped.
-        if waiting.due.len() >= WAITING_MAX || self.is_over.load(Ordering::Acquire) {
+        if waiting.due.len() >= WAITING_MAX || self.is_stopped.load(Ordering::Acquire) {
             return Some(due);
         }
         waiting.due.push_back(due);
         let is_first = waiting.due.len() == 1;
         // During a break, this thread finds the item without a wake-up.
-        let must_wake = is_first && !self.has(place);
+        let must_wake = is_first && !self.is_in_break(context);
         drop(waiting);
         if must_wake {
-            self.waits.leaver.wake();
+            self.idle.leave_waker.wake();
         }
         None
     }
 
     /// Queues a woken task for the next break, from any thread. Offloads it if the queue is full or work is
     /// being offloaded.
-    fn come_home(self: &Arc<Self>, runnable: Runnable) {
+    fn resume_inline(self: &Arc<Self>, runnable: Runnable) {
         let mut waiting = self.waiting();
-        let is_full = waiting.due.len() >= WAITING_MAX || self.is_over.load(Ordering::Acquire);
-        if waiting.away > 0 || is_full {
-            waiting.away = waiting.away.saturating_sub(1);
+        let is_full = waiting.due.len() >= WAITING_MAX || self.is_stopped.load(Ordering::Acquire);
+        if waiting.offload_remaining > 0 || is_full {
+            waiting.offload_remaining = waiting.offload_remaining.saturating_sub(1);
             drop(waiting);
-            return self.give_away(Due::Woken(runnable));
+            return self.offload(WorkItem::Woken(runnable));
         }
-        waiting.due.push_back(Due::Woken(runnable));
+        waiting.due.push_back(WorkItem::Woken(runnable));
         let is_first = waiting.due.len() == 1;
         drop(waiting);
         // A thread that is in a break checks the queue afterwards.
         if is_first && self.breaks.load(Ordering::SeqCst).is_multiple_of(2) {
-            self.waits.leaver.wake();
+            self.idle.leave_waker.wake();
         }
     }
 
     /// Whether the thread with this context is in a break of this node, and has not been relieved.
-    fn has(self: &Arc<Self>, place: Place) -> bool {
-        place.node == self.address() && place.pause != 0 && self.breaks.load(Ordering::Acquire) == place.pause
+    fn is_in_break(self: &Arc<Self>, context: ThreadContext) -> bool {
+        context.node == self.address()
+            && context.break_number != 0
+            && self.breaks.load(Ordering::Acquire) == context.break_number
     }
 
     /// Resolves when the thread should leave the runtime, for a break or because the node has stopped.
     async fn leave(&self) -> Leave {
         poll_fn(|cx| {
-            self.waits.leaver.register(cx.waker());
+            self.idle.leave_waker.register(cx.waker());
             let (woken, is_idle) = {
                 let mut waiting = self.waiting();
                 (std::mem::take(&mut waiting.woken), waiting.due.is_empty())
             };
             woken.into_iter().for_each(Waker::wake);
-            if self.is_over.load(Ordering::Acquire) {
+            if self.is_stopped.load(Ordering::Acquire) {
                 Poll::Ready(Leave::End)
             } else if is_idle {
                 Poll::Pending
@@ -297,7 +299,7 @@ impl Shared {
         if !self.is_watched.load(Ordering::SeqCst) {
             self.wake_watcher();
         }
-        PLACE.set(Place { node: self.address(), pause: this });
+        CONTEXT.set(ThreadContext { node: self.address(), break_number: this });
         let begin = Instant::now();
         let (mut done, mut took) = (0, Duration::ZERO);
         {
@@ -313,23 +315,23 @@ impl Shared {
         let is_back =
             self.breaks.compare_exchange(this, this + 1, Ordering::AcqRel, Ordering::Acquire).is_ok();
         if is_back {
-            self.learn(took > QUICK_MAX * done);
+            self.adapt_offloading(took > QUICK_MAX * done);
         }
         is_back
     }
 
     /// Runs a work item until it suspends. Most new items complete at once, so they need no task.
-    fn run(self: &Arc<Self>, due: Due) {
+    fn run(self: &Arc<Self>, due: WorkItem) {
         // A panic ends the item, as it would end a task. A handler that panics has already notified its
         // caller.
         let _ = catch_unwind(AssertUnwindSafe(|| match due {
-            Due::New(mut work) => {
+            WorkItem::New(mut work) => {
                 if (&mut work).now_or_never().is_none() {
                     // Poll it again as a task, so that it registers a real waker.
                     self.task(work).run();
                 }
             }
-            Due::Woken(runnable) => {
+            WorkItem::Woken(runnable) => {
                 runnable.run();
             }
         }));
@@ -337,18 +339,18 @@ impl Shared {
 
     /// Adjusts how much work is offloaded, depending on whether the last break was slow, and offloads what
     /// that break left over.
-    fn learn(self: &Arc<Self>, was_long: bool) {
+    fn adapt_offloading(self: &Arc<Self>, was_long: bool) {
         let mut waiting = self.waiting();
         if was_long {
-            waiting.away_before = (waiting.away_before * 2).clamp(AWAY.0, AWAY.1);
-            waiting.away = waiting.away_before;
+            waiting.offload_count = (waiting.offload_count * 2).clamp(OFFLOAD_COUNT.0, OFFLOAD_COUNT.1);
+            waiting.offload_remaining = waiting.offload_count;
         } else {
-            waiting.away_before /= 2;
+            waiting.offload_count /= 2;
         }
         if was_long || !waiting.due.is_empty() {
             let left = std::mem::take(&mut waiting.due);
             drop(waiting);
-            left.into_iter().for_each(|due| self.give_away(due));
+            left.into_iter().for_each(|due| self.offload(due));
         }
     }
 }
@@ -356,7 +358,7 @@ impl Shared {
 /// Alternates between the framework and breaks, until the node stops or this thread is relieved.
 fn run(shared: &Arc<Shared>, mut runtime: Arc<Runtime>) {
     loop {
-        PLACE.set(Place { node: shared.address(), pause: 0 });
+        CONTEXT.set(ThreadContext { node: shared.address(), break_number: 0 });
         let leave = runtime.block_on(shared.leave());
         if matches!(leave, Leave::End) {
             return;

@@ -12,10 +12,10 @@ use super::{Shared, run};
 
 /// How often the watcher checks the node thread. A thread that is in the same break at two consecutive checks
 /// is relieved.
-const LOOK_INTERVAL: Duration = Duration::from_millis(5);
+const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The number of checks without a break after which the watcher parks until the next break.
-const LOOKS_IN_VAIN_MAX: u32 = 200;
+const IDLE_CHECKS_MAX: u32 = 200;
 
 impl Shared {
     pub(super) fn wake_watcher(&self) {
@@ -44,12 +44,12 @@ pub(super) fn start_watcher(shared: &Arc<Shared>, runtime: &Arc<Runtime>) -> io:
 
 /// Monitors breaks, and becomes the node thread if the current one does not return from its break.
 fn watch(shared: &Arc<Shared>, runtime: &Arc<Runtime>) {
-    let (mut seen, mut looks_in_vain) = (0, 0);
-    while !shared.is_over.load(Ordering::Acquire) {
-        thread::park_timeout(LOOK_INTERVAL);
+    let (mut seen, mut idle_checks) = (0, 0);
+    while !shared.is_stopped.load(Ordering::Acquire) {
+        thread::park_timeout(CHECK_INTERVAL);
         let number = shared.breaks.load(Ordering::Acquire);
         if number != seen {
-            (seen, looks_in_vain) = (number, 0);
+            (seen, idle_checks) = (number, 0);
         } else if number % 2 == 1 {
             // Take over only once a new watcher runs, or no thread could relieve this one. Otherwise keep
             // watching and retry.
@@ -57,25 +57,25 @@ fn watch(shared: &Arc<Shared>, runtime: &Arc<Runtime>) {
                 if shared.relieve(number) {
                     tracing::debug!("a handler is blocking the node thread; a relief thread takes over");
                     shared.reliefs.fetch_add(1, Ordering::Relaxed);
-                    shared.learn(true);
+                    shared.adapt_offloading(true);
                     run(shared, runtime.clone());
                 }
                 return;
             }
-        } else if looks_in_vain < LOOKS_IN_VAIN_MAX {
-            looks_in_vain += 1;
+        } else if idle_checks < IDLE_CHECKS_MAX {
+            idle_checks += 1;
         } else {
             shared.is_watched.store(false, Ordering::SeqCst);
             // A break that began just now may still have seen `is_watched` set, so check `breaks` too. See
             // `take_break`.
             while shared.breaks.load(Ordering::SeqCst) == seen
                 && !shared.is_watched.load(Ordering::SeqCst)
-                && !shared.is_over.load(Ordering::Acquire)
+                && !shared.is_stopped.load(Ordering::Acquire)
             {
                 thread::park();
             }
             shared.is_watched.store(true, Ordering::Release);
-            looks_in_vain = 0;
+            idle_checks = 0;
         }
     }
 }

@@ -7,19 +7,19 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use super::*;
 
 /// A timeout far above what any step of these tests takes.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Spawns application code from the node thread, as the framework does.
-fn hand_over(node: &Arc<NodeThread>, work: impl FnOnce() + Send + 'static) {
-    let there = node.clone();
-    node.spawn(Box::pin(async move { there.spawn_user(Box::pin(async move { work() })) }));
+fn spawn_from_framework(node: &Arc<NodeThread>, work: impl FnOnce() + Send + 'static) {
+    let handle = node.clone();
+    node.spawn(Box::pin(async move { handle.spawn_user(Box::pin(async move { work() })) }));
 }
 
 /// Runs a framework task and waits for it, which shows that the framework is responsive.
-fn framework_answers(node: &NodeThread) {
+fn assert_framework_responds(node: &NodeThread) {
     let (sender, answer) = channel();
     node.spawn(Box::pin(async move { sender.send(thread::current().name().map(str::to_owned)).unwrap() }));
-    answer.recv_timeout(PATIENCE).unwrap();
+    answer.recv_timeout(TIMEOUT).unwrap();
 }
 
 /// Spawns application code that signals `begun`, and then blocks until the returned sender is used or
@@ -27,7 +27,7 @@ fn framework_answers(node: &NodeThread) {
 fn block(node: &Arc<NodeThread>, begun: &Sender<()>) -> Sender<()> {
     let (release, released): (Sender<()>, Receiver<()>) = channel();
     let begun = begun.clone();
-    hand_over(node, move || {
+    spawn_from_framework(node, move || {
         begun.send(()).unwrap();
         let _ = released.recv();
     });
@@ -35,11 +35,11 @@ fn block(node: &Arc<NodeThread>, begun: &Sender<()>) -> Sender<()> {
 }
 
 #[test]
-fn what_is_quick_needs_no_other_thread() {
+fn fast_code_runs_on_the_node_thread() {
     let node = Arc::new(NodeThread::start().unwrap());
     let (sender, names) = channel();
-    hand_over(&node, move || sender.send(thread::current().name().map(str::to_owned)).unwrap());
-    assert_eq!(names.recv_timeout(PATIENCE).unwrap().as_deref(), Some("phalanx-node"));
+    spawn_from_framework(&node, move || sender.send(thread::current().name().map(str::to_owned)).unwrap());
+    assert_eq!(names.recv_timeout(TIMEOUT).unwrap().as_deref(), Some("phalanx-node"));
 }
 
 fn name() -> Option<String> {
@@ -47,7 +47,7 @@ fn name() -> Option<String> {
 }
 
 #[test]
-fn code_goes_on_where_it_is_woken() {
+fn code_resumes_on_the_thread_that_wakes_it() {
     let node = Arc::new(NodeThread::start().unwrap());
     let (sender, names) = channel();
     let (to_code, from_framework) = async_channel::bounded(1);
@@ -63,7 +63,7 @@ fn code_goes_on_where_it_is_woken() {
         sender.send("back").unwrap();
     }));
     // If the message arrives before the code awaits it, there is no wake-up, so repeat.
-    while names.recv_timeout(PATIENCE).unwrap() != "back" {
+    while names.recv_timeout(TIMEOUT).unwrap() != "back" {
         let to_code = to_code.clone();
         node.spawn(Box::pin(async move { to_code.send(()).await.unwrap() }));
     }
@@ -73,9 +73,9 @@ fn code_goes_on_where_it_is_woken() {
 fn woken_twice(node: &Arc<NodeThread>) -> [String; 2] {
     let (sender, polls) = channel();
     let (wake, woken) = async_channel::bounded::<()>(1);
-    let there = node.clone();
+    let handle = node.clone();
     node.spawn(Box::pin(async move {
-        there.spawn_user(Box::pin(async move {
+        handle.spawn_user(Box::pin(async move {
             for _ in 0..2 {
                 let mut next = std::pin::pin!(woken.recv());
                 poll_fn(|cx| {
@@ -89,7 +89,7 @@ fn woken_twice(node: &Arc<NodeThread>) -> [String; 2] {
         }));
     }));
     [(); 2].map(|()| {
-        let next = || polls.recv_timeout(PATIENCE).unwrap();
+        let next = || polls.recv_timeout(TIMEOUT).unwrap();
         assert!(!next().0, "the task must be pending");
         wake.send_blocking(()).unwrap();
         // Some tasks are polled once more after they suspend, to register a real waker.
@@ -104,32 +104,32 @@ fn woken_twice(node: &Arc<NodeThread>) -> [String; 2] {
 /// Most handlers await once and then respond, which involves the node thread anyway. On a busy machine all
 /// work may be offloaded for a while, so this can take several tries.
 #[test]
-fn what_another_thread_wakes_comes_back_once() {
+fn task_woken_by_another_thread_resumes_on_the_node_thread_once() {
     let node = Arc::new(NodeThread::start().unwrap());
     while woken_twice(&node) != ["phalanx-node", "phalanx-user"] {}
 }
 
 #[test]
-fn what_code_tells_the_framework_arrives_even_if_it_blocks_afterwards() {
+fn framework_is_woken_even_if_the_waking_code_then_blocks() {
     let node = Arc::new(NodeThread::start().unwrap());
     let (to_framework, from_code) = async_channel::bounded(1);
-    let (sender, heard) = channel();
+    let (sender, received) = channel();
     node.spawn(Box::pin(async move {
         from_code.recv().await.unwrap();
         sender.send(()).unwrap();
     }));
-    framework_answers(&node);
+    assert_framework_responds(&node);
     let (release, released) = channel::<()>();
-    hand_over(&node, move || {
+    spawn_from_framework(&node, move || {
         to_framework.try_send(()).unwrap();
         let _ = released.recv();
     });
-    heard.recv_timeout(PATIENCE).unwrap();
+    received.recv_timeout(TIMEOUT).unwrap();
     drop(release);
 }
 
 #[test]
-fn code_that_waits_ends_with_its_node() {
+fn suspended_code_is_dropped_with_its_node() {
     let node = NodeThread::start().unwrap();
     let (sender, waits) = channel::<()>();
     let (wake, mut woken) = tokio::sync::oneshot::channel::<()>();
@@ -138,10 +138,10 @@ fn code_that_waits_ends_with_its_node() {
         sender.send(()).unwrap();
         if is_woken { Poll::Ready(()) } else { Poll::Pending }
     })));
-    waits.recv_timeout(PATIENCE).unwrap();
+    waits.recv_timeout(TIMEOUT).unwrap();
     drop(node);
     drop(wake);
-    let ended = waits.recv_timeout(PATIENCE);
+    let ended = waits.recv_timeout(TIMEOUT);
     assert_eq!(
         ended,
         Err(std::sync::mpsc::RecvTimeoutError::Disconnected),
@@ -150,40 +150,40 @@ fn code_that_waits_ends_with_its_node() {
 }
 
 #[test]
-fn code_that_blocks_or_panics_holds_up_neither_the_framework_nor_other_code() {
+fn blocking_or_panicking_code_delays_neither_the_framework_nor_other_code() {
     let node = Arc::new(NodeThread::start().unwrap());
     let (begun, blocked) = channel();
     // Block more handlers than there are user threads.
     let cores = thread::available_parallelism().map_or(1, usize::from);
     let releases: Vec<Sender<()>> = (0..cores + 3).map(|_| block(&node, &begun)).collect();
     for _ in &releases {
-        blocked.recv_timeout(PATIENCE).unwrap();
-        framework_answers(&node);
+        blocked.recv_timeout(TIMEOUT).unwrap();
+        assert_framework_responds(&node);
     }
-    hand_over(&node, || panic!("a handler that panics outside of its own future"));
+    spawn_from_framework(&node, || panic!("a handler that panics outside of its own future"));
     let (sender, done) = channel();
-    hand_over(&node, move || sender.send(()).unwrap());
-    done.recv_timeout(PATIENCE).unwrap();
+    spawn_from_framework(&node, move || sender.send(()).unwrap());
+    done.recv_timeout(TIMEOUT).unwrap();
     drop(releases);
-    framework_answers(&node);
+    assert_framework_responds(&node);
 }
 
 #[test]
-fn the_framework_ends_with_its_node_even_while_code_blocks() {
+fn framework_stops_with_its_node_even_while_code_blocks() {
     let node = Arc::new(NodeThread::start().unwrap());
     let (begun, blocked) = channel();
     let _release = block(&node, &begun);
-    blocked.recv_timeout(PATIENCE).unwrap();
+    blocked.recv_timeout(TIMEOUT).unwrap();
     let (held, dropped) = channel::<()>();
     node.spawn(Box::pin(async move {
         let _held = held;
         std::future::pending::<()>().await;
     }));
-    framework_answers(&node);
+    assert_framework_responds(&node);
     drop(node);
     assert!(
         dropped
-            .recv_timeout(PATIENCE)
+            .recv_timeout(TIMEOUT)
             .is_err_and(|error| error == std::sync::mpsc::RecvTimeoutError::Disconnected)
     );
 }

@@ -15,7 +15,7 @@ use redb::{
 };
 
 use super::held_file::HeldFile;
-use super::{Store, StoreError, private};
+use super::{Store, StoreError, permissions};
 
 const VALUES: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("values");
 
@@ -63,7 +63,7 @@ pub enum FileStoreError {
 
 impl FileStoreError {
     /// Returns whether the disk is full or read-only, in which case the open file is still usable.
-    fn is_want_of_room(&self) -> bool {
+    fn is_out_of_space(&self) -> bool {
         use ErrorKind::{FileTooLarge, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
         let kinds = [FileTooLarge, QuotaExceeded, ReadOnlyFilesystem, StorageFull];
         matches!(self, Self::Refused { error, .. } if kinds.contains(&error.kind()))
@@ -85,32 +85,32 @@ type OpenFile = dyn Fn(&Path) -> io::Result<Box<dyn StorageBackend>> + Send + Sy
 pub struct FileStore {
     path: PathBuf,
     open_file: Box<OpenFile>,
-    opened: RwLock<Opened>,
+    opened: RwLock<OpenState>,
 }
 
 /// The open database and its file. The fields are declared in the order in which they must close.
 #[derive(Default)]
-struct Opened {
+struct OpenState {
     database: Option<Database>,
     file: Option<HeldFile>,
     /// Incremented on each reopen, so that only one of the threads that see the same failure reopens the
     /// file.
-    number: u64,
+    epoch: u64,
 }
 
 /// The reason why a database operation failed.
-enum Failed {
+enum OperationError {
     /// An earlier failure closed the database, or it could not be reopened afterwards.
     Closed,
     /// This operation itself failed.
-    Here(redb::Error),
+    Database(redb::Error),
 }
 
-impl<E: Into<redb::Error>> From<E> for Failed {
+impl<E: Into<redb::Error>> From<E> for OperationError {
     fn from(error: E) -> Self {
         match error.into() {
             redb::Error::PreviousIo | redb::Error::DatabaseClosed => Self::Closed,
-            error => Self::Here(error),
+            error => Self::Database(error),
         }
     }
 }
@@ -124,10 +124,10 @@ impl FileStore {
     /// or is in use by another process.
     pub fn open(path: impl AsRef<Path>) -> Result<Self, StoreError> {
         let open_file = |path: &Path| {
-            let file = FileBackend::new(private::open(path)?).map_err(io::Error::other)?;
+            let file = FileBackend::new(permissions::open(path)?).map_err(io::Error::other)?;
             Ok(Box::new(file) as Box<dyn StorageBackend>)
         };
-        Ok(Self::over(path.as_ref(), Box::new(open_file))?)
+        Ok(Self::with_opener(path.as_ref(), Box::new(open_file))?)
     }
 
     /// Opens the file like [`open`](Self::open), but moves it aside and creates an empty store if it is
@@ -149,17 +149,17 @@ impl FileStore {
         Ok((Self::open(path)?, Some(moved)))
     }
 
-    pub(super) fn over(path: &Path, open_file: Box<OpenFile>) -> Result<Self, FileStoreError> {
+    pub(super) fn with_opener(path: &Path, open_file: Box<OpenFile>) -> Result<Self, FileStoreError> {
         let store = Self { path: path.into(), open_file, opened: RwLock::default() };
         store.reopen(0)?;
         Ok(store)
     }
 
     /// Runs a database operation. If an earlier failure closed the database, retries once after reopening it.
-    fn run<T>(&self, order: impl Fn(&Database) -> Result<T, Failed>) -> Result<T, StoreError> {
-        let mut outcome = self.attempt(&order)?;
-        if matches!(outcome, Err(Failed::Closed)) {
-            outcome = self.attempt(&order)?;
+    fn run<T>(&self, operation: impl Fn(&Database) -> Result<T, OperationError>) -> Result<T, StoreError> {
+        let mut outcome = self.attempt(&operation)?;
+        if matches!(outcome, Err(OperationError::Closed)) {
+            outcome = self.attempt(&operation)?;
         }
         Ok(outcome.map_err(|failed| self.failed(failed))?)
     }
@@ -167,17 +167,17 @@ impl FileStore {
     /// Runs a database operation once, and reopens the file if it fails.
     fn attempt<T>(
         &self,
-        order: impl Fn(&Database) -> Result<T, Failed>,
-    ) -> Result<Result<T, Failed>, FileStoreError> {
-        let (outcome, number) = {
+        operation: impl Fn(&Database) -> Result<T, OperationError>,
+    ) -> Result<Result<T, OperationError>, FileStoreError> {
+        let (outcome, epoch) = {
             let opened = self.opened.read().unwrap_or_else(PoisonError::into_inner);
-            (opened.database.as_ref().map_or(Err(Failed::Closed), order), opened.number)
+            (opened.database.as_ref().map_or(Err(OperationError::Closed), operation), opened.epoch)
         };
         if let Err(failed) = &outcome {
-            let reopened = self.reopen(number);
+            let reopened = self.reopen(epoch);
             // An operation that failed itself returns its own error. A failure to reopen is reported to the
             // next operation.
-            if matches!(failed, Failed::Closed) {
+            if matches!(failed, OperationError::Closed) {
                 reopened?;
             }
         }
@@ -185,12 +185,12 @@ impl FileStore {
     }
 
     /// Reopens the database, unless another thread has done so since `epoch`.
-    fn reopen(&self, number: u64) -> Result<(), FileStoreError> {
+    fn reopen(&self, epoch: u64) -> Result<(), FileStoreError> {
         let mut opened = self.opened.write().unwrap_or_else(PoisonError::into_inner);
-        if opened.number != number {
+        if opened.epoch != epoch {
             return Ok(());
         }
-        opened.number += 1;
+        opened.epoch += 1;
         opened.database = None;
         // First try to keep the open file and its lock. The handle may be stale, for example after the disk
         // was detached.
@@ -200,7 +200,7 @@ impl FileStore {
                     (opened.database, opened.file) = (Some(database), Some(file));
                     return Ok(());
                 }
-                Err(error) if error.is_want_of_room() => {
+                Err(error) if error.is_out_of_space() => {
                     opened.file = Some(file);
                     return Err(error);
                 }
@@ -236,12 +236,12 @@ impl FileStore {
         }
     }
 
-    fn failed(&self, failed: Failed) -> FileStoreError {
+    fn failed(&self, failed: OperationError) -> FileStoreError {
         match failed {
-            Failed::Closed => self.refused(io::Error::other("the disk keeps failing")),
-            Failed::Here(redb::Error::Io(error)) => self.refused(error),
-            Failed::Here(redb::Error::Corrupted(reason)) => self.damaged(reason),
-            Failed::Here(error) => self.refused(io::Error::other(error)),
+            OperationError::Closed => self.refused(io::Error::other("the disk keeps failing")),
+            OperationError::Database(redb::Error::Io(error)) => self.refused(error),
+            OperationError::Database(redb::Error::Corrupted(reason)) => self.damaged(reason),
+            OperationError::Database(error) => self.refused(io::Error::other(error)),
         }
     }
 
@@ -283,7 +283,7 @@ fn move_aside(path: &Path) -> io::Result<PathBuf> {
 
 /// Returns whether the database is a Phalanx store and not another program's. An empty database counts as a
 /// store.
-fn is_store(database: &Database) -> Result<bool, Failed> {
+fn is_store(database: &Database) -> Result<bool, OperationError> {
     let transaction = database.begin_read()?;
     let mut is_empty = true;
     for table in transaction.list_tables()? {
@@ -295,7 +295,7 @@ fn is_store(database: &Database) -> Result<bool, Failed> {
     Ok(is_empty)
 }
 
-fn read(database: &Database, name: &str) -> Result<Option<Vec<u8>>, Failed> {
+fn read(database: &Database, name: &str) -> Result<Option<Vec<u8>>, OperationError> {
     let transaction = database.begin_read()?;
     let table = match transaction.open_table(VALUES) {
         Ok(table) => table,

@@ -11,7 +11,7 @@ use redb::{BackendError, StorageBackend};
 const PAGE_BYTES: usize = 4_096;
 
 /// The length of the magic number at the start of every database.
-const MARK_BYTES: usize = 9;
+const MAGIC_BYTES: usize = 9;
 
 type Range = (Bound<u64>, Bound<u64>);
 
@@ -42,7 +42,7 @@ impl HeldFile {
             let page = &mut page[..usize::try_from(len - at).unwrap_or(PAGE_BYTES).min(PAGE_BYTES)];
             self.0.file.read(at, page)?;
             let is_first = at == 0 && len > PAGE_BYTES as u64;
-            let blank = if is_first { &page[..MARK_BYTES] } else { page };
+            let blank = if is_first { &page[..MAGIC_BYTES] } else { page };
             if blank.iter().any(|byte| *byte != 0) {
                 return Ok(false);
             }

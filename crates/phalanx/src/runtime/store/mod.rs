@@ -2,7 +2,7 @@
 
 mod file;
 mod held_file;
-mod private;
+mod permissions;
 #[cfg(test)]
 mod tests;
 

@@ -17,27 +17,27 @@ use super::file::{FileStore, FileStoreError};
 use super::{MemoryStore, Store, StoreError};
 
 /// The `remaining_ops` of a disk that never fills up.
-const ENDLESS: u32 = u32::MAX;
+const UNLIMITED: u32 = u32::MAX;
 
 /// A simulated disk that fills up after a number of write operations, and whose open files can become stale.
 #[derive(Debug)]
 struct Disk {
-    room: AtomicU32,
+    remaining_ops: AtomicU32,
     /// The number of times a file was opened.
     opened: AtomicU32,
     /// Whether the first file handle is stale, as after the disk was detached.
-    is_renewed: AtomicBool,
+    is_remounted: AtomicBool,
 }
 
 impl Default for Disk {
     fn default() -> Self {
-        Self { room: ENDLESS.into(), opened: 0.into(), is_renewed: false.into() }
+        Self { remaining_ops: UNLIMITED.into(), opened: 0.into(), is_remounted: false.into() }
     }
 }
 
 impl Disk {
-    fn set_room(&self, orders: u32) {
-        self.room.store(orders, Ordering::Relaxed);
+    fn set_remaining_ops(&self, operations: u32) {
+        self.remaining_ops.store(operations, Ordering::Relaxed);
     }
 
     /// Creates a store on this disk that calls `file` each time it opens its file.
@@ -49,9 +49,10 @@ impl Disk {
         let disk = self.clone();
         let open = move |_: &Path| {
             let number = disk.opened.fetch_add(1, Ordering::Relaxed);
-            Ok(Box::new(Faulty { file: file(), disk: disk.clone(), number }) as Box<dyn StorageBackend>)
+            Ok(Box::new(FaultyBackend { file: file(), disk: disk.clone(), number })
+                as Box<dyn StorageBackend>)
         };
-        FileStore::over(path, Box::new(open)).unwrap()
+        FileStore::with_opener(path, Box::new(open)).unwrap()
     }
 
     /// Creates a store on this disk, backed by memory.
@@ -62,30 +63,31 @@ impl Disk {
 }
 
 #[derive(Debug)]
-struct Faulty {
+struct FaultyBackend {
     file: Arc<dyn StorageBackend>,
     disk: Arc<Disk>,
     number: u32,
 }
 
-impl Faulty {
+impl FaultyBackend {
     fn check(&self) -> io::Result<()> {
-        if self.disk.is_renewed.load(Ordering::Relaxed) && self.number == 0 {
+        if self.disk.is_remounted.load(Ordering::Relaxed) && self.number == 0 {
             return Err(io::Error::other("the disk was detached"));
         }
         Ok(())
     }
 
     /// Counts one write operation, and fails if the disk is full.
-    fn change(&self) -> io::Result<()> {
+    fn consume_op(&self) -> io::Result<()> {
         self.check()?;
-        let less = |room| if room == ENDLESS { Some(room) } else { u32::checked_sub(room, 1) };
-        let taken = self.disk.room.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
+        let decrement =
+            |remaining| if remaining == UNLIMITED { Some(remaining) } else { u32::checked_sub(remaining, 1) };
+        let taken = self.disk.remaining_ops.fetch_update(Ordering::Relaxed, Ordering::Relaxed, decrement);
         taken.map(drop).map_err(|_| io::ErrorKind::StorageFull.into())
     }
 }
 
-impl StorageBackend for Faulty {
+impl StorageBackend for FaultyBackend {
     fn len(&self) -> io::Result<u64> {
         self.check()?;
         self.file.len()
@@ -97,17 +99,17 @@ impl StorageBackend for Faulty {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.change()?;
+        self.consume_op()?;
         self.file.set_len(len)
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.change()?;
+        self.consume_op()?;
         self.file.sync_data()
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.change()?;
+        self.consume_op()?;
         self.file.write(offset, data)
     }
 
@@ -124,7 +126,7 @@ impl StorageBackend for Faulty {
     }
 }
 
-fn keeps(store: &dyn Store) {
+fn assert_stores_values(store: &dyn Store) {
     assert_eq!(store.read("a").unwrap(), None);
     store.write("a", b"1").unwrap();
     store.write("b", b"").unwrap();
@@ -134,11 +136,11 @@ fn keeps(store: &dyn Store) {
 }
 
 #[test]
-fn both_stores_keep_values_and_the_file_outlives_its_handle() {
-    keeps(&MemoryStore::default());
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("node.redb");
-    keeps(&FileStore::open(&path).unwrap());
+fn stores_keep_values_and_file_store_survives_reopening() {
+    assert_stores_values(&MemoryStore::default());
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("node.redb");
+    assert_stores_values(&FileStore::open(&path).unwrap());
     assert_eq!(FileStore::open(&path).unwrap().read("a").unwrap().as_deref(), Some(&b"22"[..]));
 }
 
@@ -152,18 +154,18 @@ proptest! {
 
     /// Each write has a name, a value, and optionally the number of operations after which the disk is full.
     #[test]
-    fn after_any_failures_the_store_holds_whole_values_and_the_last_good_ones(
+    fn writes_are_atomic_and_durable_despite_failures(
         writes in prop::collection::vec((0..3_u8, any::<u8>(), prop::option::of(0..12_u32)), 1..16),
     ) {
         let (disk, file) = (Arc::new(Disk::default()), Arc::new(InMemoryBackend::new()));
         let mut store = disk.in_memory(&file);
         let mut possible: BTreeMap<String, BTreeSet<Option<Vec<u8>>>> = BTreeMap::new();
-        for (name, byte, room) in writes {
+        for (name, byte, remaining_ops) in writes {
             let (name, value) = (name.to_string(), value(byte));
-            disk.set_room(room.unwrap_or(ENDLESS));
+            disk.set_remaining_ops(remaining_ops.unwrap_or(UNLIMITED));
             let written = store.write(&name, &value);
-            prop_assert!(written.is_ok() || room.is_some(), "a write to a healthy disk failed: {:?}", written);
-            disk.set_room(ENDLESS);
+            prop_assert!(written.is_ok() || remaining_ops.is_some(), "a write to a healthy disk failed: {:?}", written);
+            disk.set_remaining_ops(UNLIMITED);
             let possible = possible.entry(name.clone()).or_insert_with(|| [None].into());
             if written.is_ok() {
                 possible.clear();
@@ -183,9 +185,9 @@ proptest! {
 }
 
 #[test]
-fn while_its_disk_is_full_a_store_is_no_other_processs() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("node.redb");
+fn store_stays_locked_while_disk_is_full() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("node.redb");
     let disk = Arc::new(Disk::default());
     let file = path.clone();
     let store = disk.store(&path, move || {
@@ -193,22 +195,22 @@ fn while_its_disk_is_full_a_store_is_no_other_processs() {
         Arc::new(FileBackend::new(file.unwrap()).unwrap())
     });
     store.write("a", b"1").unwrap();
-    disk.set_room(20);
+    disk.set_remaining_ops(20);
     while store.write("a", &value(255)).is_ok() {}
     let in_use = FileStore::open(&path).unwrap_err().to_string();
     assert!(in_use.contains("node.redb") && in_use.contains("another process"), "{in_use}");
-    disk.set_room(ENDLESS);
+    disk.set_remaining_ops(UNLIMITED);
     store.write("a", b"2").unwrap();
     assert_eq!(store.read("a").unwrap().as_deref(), Some(&b"2"[..]));
     assert_eq!(disk.opened.load(Ordering::Relaxed), 1, "the file and its lock were held all the time");
 }
 
 #[test]
-fn a_file_whose_disk_was_away_is_opened_by_its_path() {
+fn stale_file_is_reopened_by_path() {
     let (disk, file) = (Arc::new(Disk::default()), Arc::new(InMemoryBackend::new()));
     let store = disk.in_memory(&file);
     store.write("a", b"1").unwrap();
-    disk.is_renewed.store(true, Ordering::Relaxed);
+    disk.is_remounted.store(true, Ordering::Relaxed);
     assert!(store.write("a", b"2").is_err());
     store.write("a", b"3").unwrap();
     assert_eq!(store.read("a").unwrap().as_deref(), Some(&b"3"[..]));
@@ -220,9 +222,9 @@ fn damaged(error: &StoreError) -> bool {
 
 /// Creates a store, damages its file with `change`, checks that it is rejected and replaceable, and returns
 /// the error message.
-fn refusal(change: impl FnOnce(&Path)) -> String {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("node.redb");
+fn rejection_message(change: impl FnOnce(&Path)) -> String {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("node.redb");
     FileStore::open(&path).unwrap().write("a", &value(255)).unwrap();
     change(&path);
     let error = FileStore::open(&path).unwrap_err();
@@ -232,7 +234,7 @@ fn refusal(change: impl FnOnce(&Path)) -> String {
     let inode = |path: &Path| fs::metadata(path).unwrap().ino();
     let before = inode(&path);
     let (store, moved) = FileStore::open_or_replace(&path).unwrap();
-    keeps(&store);
+    assert_stores_values(&store);
     assert_eq!(inode(&moved.unwrap()), before, "the damaged file must be kept next to the new one");
     drop(store);
     assert_eq!(FileStore::open_or_replace(&path).unwrap().1, None, "an intact store must not be replaced");
@@ -240,7 +242,7 @@ fn refusal(change: impl FnOnce(&Path)) -> String {
 }
 
 #[test]
-fn a_file_that_is_no_store_is_refused_by_name_and_may_be_replaced() {
+fn invalid_file_is_rejected_and_can_be_replaced() {
     let zeroes = |path: &Path| {
         let mut bytes = fs::read(path).unwrap();
         bytes[..4_096].fill(0);
@@ -257,34 +259,34 @@ fn a_file_that_is_no_store_is_refused_by_name_and_may_be_replaced() {
         transaction.commit().unwrap();
     };
     for change in [&zeroes as &dyn Fn(&Path), &cut, &text, &foreign] {
-        let words = refusal(change);
-        assert!(words.contains("node.redb") && words.contains("move the file away"), "{words}");
+        let message = rejection_message(change);
+        assert!(message.contains("node.redb") && message.contains("move the file away"), "{message}");
     }
 }
 
 #[test]
-fn a_store_whose_making_was_cut_short_is_made_anew() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("node.redb");
-    for room in 0..12 {
+fn partially_created_store_is_recreated() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("node.redb");
+    for remaining_ops in 0..12 {
         let (disk, file) = (Arc::new(Disk::default()), path.clone());
-        disk.set_room(room);
+        disk.set_remaining_ops(remaining_ops);
         let open = move |_: &Path| {
             let file = fs::File::options().read(true).write(true).create(true).truncate(false).open(&file)?;
             let file = Arc::new(FileBackend::new(file).unwrap());
-            Ok(Box::new(Faulty { file, disk: disk.clone(), number: 0 }) as Box<dyn StorageBackend>)
+            Ok(Box::new(FaultyBackend { file, disk: disk.clone(), number: 0 }) as Box<dyn StorageBackend>)
         };
         // Creation may or may not succeed before the disk fills up.
-        let _ = FileStore::over(&path, Box::new(open));
-        keeps(&FileStore::open(&path).unwrap());
+        let _ = FileStore::with_opener(&path, Box::new(open));
+        assert_stores_values(&FileStore::open(&path).unwrap());
         fs::remove_file(&path).unwrap();
     }
 }
 
 #[test]
-fn a_store_is_for_its_owner_alone_also_one_that_was_open_to_others() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("node.redb");
+fn store_file_is_restricted_to_its_owner() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("node.redb");
     let mode = || fs::metadata(&path).unwrap().mode() & 0o777;
     FileStore::open(&path).unwrap().write("a", b"1").unwrap();
     assert_eq!(mode(), 0o600);
@@ -295,8 +297,8 @@ fn a_store_is_for_its_owner_alone_also_one_that_was_open_to_others() {
 
 /// The values written to a sample store, and the resulting file contents.
 static USED: LazyLock<(Vec<Vec<u8>>, Vec<u8>)> = LazyLock::new(|| {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("node.redb");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("node.redb");
     let values: Vec<Vec<u8>> = (1..20).map(value).collect();
     let store = FileStore::open(&path).unwrap();
     values.iter().for_each(|value| store.write("a", value).unwrap());
@@ -309,11 +311,11 @@ proptest! {
 
     /// Overwrites arbitrary byte ranges of the file.
     #[test]
-    fn a_damaged_file_is_refused_or_has_whole_values(
+    fn damaged_file_is_rejected_or_has_intact_values(
         holes in prop::collection::vec((any::<prop::sample::Index>(), 1..5_000_usize, any::<u8>()), 1..4),
     ) {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("node.redb");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("node.redb");
         let (values, mut bytes) = USED.clone();
         for (at, length, byte) in holes {
             let at = at.index(bytes.len());

@@ -13,11 +13,11 @@
 //!
 //! A `pool` is one runtime, a `runner` starts queued tasks, and the `watchdog` detects unresponsive threads.
 
-mod lookout;
 mod pool;
 mod runner;
 #[cfg(test)]
 mod tests;
+mod watchdog;
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,9 +26,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use phalanx_base::{Threads, Work};
 use tokio::runtime::{Builder, Handle};
 
-use lookout::watch;
-use pool::{Pool, Turns, add};
+use pool::{PollCounters, Pool, add};
 use runner::Runner;
+use watchdog::watch;
 
 /// The maximum length of the task queue: several times the number of calls and tasks that a worker accepts at
 /// once. Further tasks are spawned directly on the active pool.
@@ -51,21 +51,21 @@ struct Shared {
 struct Queue {
     waiting: VecDeque<Work>,
     /// The number of tasks that runners have started.
-    begun: u64,
+    started: u64,
     /// The runtime of the active pool, on which runners are spawned.
-    present: Handle,
+    active: Handle,
     /// The index of the active pool.
-    present_number: usize,
+    active_index: usize,
     /// The poll counters of the active pool.
-    turns: Arc<Turns>,
+    polls: Arc<PollCounters>,
     /// The maximum number of runners on the active pool: one per thread.
     runners_max: usize,
     /// The number of runners on the active pool, including blocked ones.
     runners: usize,
     /// Incremented when another pool becomes active. Runners from earlier epochs are no longer counted.
-    shift: u64,
+    epoch: u64,
     /// Whether the threads are shutting down, so that no more tasks are started.
-    is_over: bool,
+    is_shut_down: bool,
 }
 
 impl UserThreads {
@@ -74,14 +74,14 @@ impl UserThreads {
         let first = Pool::new(&mut Builder::new_multi_thread())?;
         let queue = Queue {
             waiting: VecDeque::new(),
-            begun: 0,
-            present: first.runtime.handle().clone(),
-            present_number: 0,
-            turns: first.turns.clone(),
+            started: 0,
+            active: first.runtime.handle().clone(),
+            active_index: 0,
+            polls: first.polls.clone(),
             runners_max: first.runtime.metrics().num_workers(),
             runners: 0,
-            shift: 0,
-            is_over: false,
+            epoch: 0,
+            is_shut_down: false,
         };
         let shared = Shared {
             queue: Mutex::new(queue),
@@ -94,13 +94,13 @@ impl UserThreads {
     pub(crate) fn spawn(&self, work: Work) {
         {
             let mut queue = self.shared.queue();
-            if queue.is_over {
+            if queue.is_shut_down {
                 drop(queue);
                 return drop(work);
             }
             if queue.waiting.len() >= WAITING_MAX {
                 drop(queue);
-                return self.go_on(work);
+                return self.spawn_direct(work);
             }
             queue.waiting.push_back(work);
             self.shared.add_runner(&mut queue);
@@ -120,17 +120,17 @@ impl UserThreads {
 
     /// Spawns a task directly, bypassing the queue. Used for tasks that were first polled elsewhere and are
     /// pending.
-    pub(crate) fn go_on(&self, work: Work) {
-        let (present, turns) = {
+    pub(crate) fn spawn_direct(&self, work: Work) {
+        let (active, polls) = {
             let queue = self.shared.queue();
-            (queue.present.clone(), queue.turns.clone())
+            (queue.active.clone(), queue.polls.clone())
         };
-        drop(present.spawn(turns.run(work)));
+        drop(active.spawn(polls.run(work)));
     }
 
     /// Returns the runtime that user code runs in, which owns its tasks, timers and sockets.
     pub(crate) fn handle(&self) -> Handle {
-        self.shared.queue().present.clone()
+        self.shared.queue().active.clone()
     }
 
     /// Returns the number of spare threads and of queued tasks.
@@ -142,10 +142,10 @@ impl UserThreads {
     }
 
     /// Shuts the threads down without waiting for blocked code, and drops the queued tasks.
-    pub(crate) fn end(&self) {
+    pub(crate) fn shut_down(&self) {
         let left = {
             let mut queue = self.shared.queue();
-            queue.is_over = true;
+            queue.is_shut_down = true;
             std::mem::take(&mut queue.waiting)
         };
         drop(left);
@@ -160,7 +160,7 @@ impl UserThreads {
 
 impl Drop for UserThreads {
     fn drop(&mut self) {
-        self.end();
+        self.shut_down();
     }
 }
 
@@ -175,27 +175,29 @@ impl Shared {
 
     /// Spawns a runner if tasks are queued and the active pool has capacity for one.
     fn add_runner(self: &Arc<Self>, queue: &mut Queue) {
-        if !queue.is_over && !queue.waiting.is_empty() && queue.runners < queue.runners_max {
+        if !queue.is_shut_down && !queue.waiting.is_empty() && queue.runners < queue.runners_max {
             queue.runners += 1;
-            let (shared, turns) = (self.clone(), queue.turns.clone());
-            let runner = Runner { shared, turns, shift: queue.shift, is_counted: true };
-            drop(queue.present.spawn(runner.run()));
+            let (shared, polls) = (self.clone(), queue.polls.clone());
+            let runner = Runner { shared, polls, epoch: queue.epoch, is_counted: true };
+            drop(queue.active.spawn(runner.run()));
         }
     }
 
     /// Makes the first responsive pool the active one, adding a spare pool if none responds.
-    fn choose(self: &Arc<Self>) {
+    fn select_pool(self: &Arc<Self>) {
         let mut queue = self.queue();
         let mut pools = self.pools();
-        let Some(number) = pools.iter().position(Pool::answers).or_else(|| add(&mut pools)) else { return };
-        let Pool { runtime, turns, .. } = &pools[number];
-        if queue.present_number != number {
-            queue.present = runtime.handle().clone();
-            queue.present_number = number;
-            queue.turns = turns.clone();
+        let Some(index) = pools.iter().position(Pool::is_responsive).or_else(|| add(&mut pools)) else {
+            return;
+        };
+        let Pool { runtime, polls, .. } = &pools[index];
+        if queue.active_index != index {
+            queue.active = runtime.handle().clone();
+            queue.active_index = index;
+            queue.polls = polls.clone();
             queue.runners_max = runtime.metrics().num_workers();
             queue.runners = 0;
-            queue.shift += 1;
+            queue.epoch += 1;
             self.add_runner(&mut queue);
         }
     }

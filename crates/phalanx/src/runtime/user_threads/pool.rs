@@ -13,45 +13,45 @@ const SPARES_MAX: usize = 32;
 pub(super) struct Pool {
     pub(super) runtime: Runtime,
     /// Whether the pool has run its latest probe task.
-    answers: Arc<AtomicBool>,
-    pub(super) turns: Arc<Turns>,
+    is_responsive: Arc<AtomicBool>,
+    pub(super) polls: Arc<PollCounters>,
 }
 
 /// Counts the polls of user code on a pool's threads.
 #[derive(Default)]
-pub(super) struct Turns {
-    under_way: AtomicUsize,
+pub(super) struct PollCounters {
+    in_flight: AtomicUsize,
     ended: AtomicU64,
 }
 
 /// A guard that counts a poll as in flight until it is dropped.
-pub(super) struct Turn<'a>(&'a Turns);
+pub(super) struct PollGuard<'a>(&'a PollCounters);
 
-impl Turns {
-    pub(super) fn begin(&self) -> Turn<'_> {
-        self.under_way.fetch_add(1, Ordering::Relaxed);
-        Turn(self)
+impl PollCounters {
+    pub(super) fn begin(&self) -> PollGuard<'_> {
+        self.in_flight.fetch_add(1, Ordering::Relaxed);
+        PollGuard(self)
     }
 
     /// Runs a task to completion, counting its polls.
     pub(super) async fn run(self: Arc<Self>, mut work: Work) {
         poll_fn(|cx| {
-            let _turn = self.begin();
+            let _guard = self.begin();
             work.as_mut().poll(cx)
         })
         .await;
     }
 
     /// Returns the number of completed polls if every thread is currently inside a poll.
-    fn all_taken(&self, threads: usize) -> Option<u64> {
+    fn polls_if_all_busy(&self, threads: usize) -> Option<u64> {
         let ended = self.ended.load(Ordering::Acquire);
-        (self.under_way.load(Ordering::Acquire) >= threads).then_some(ended)
+        (self.in_flight.load(Ordering::Acquire) >= threads).then_some(ended)
     }
 }
 
-impl Drop for Turn<'_> {
+impl Drop for PollGuard<'_> {
     fn drop(&mut self) {
-        self.0.under_way.fetch_sub(1, Ordering::Release);
+        self.0.in_flight.fetch_sub(1, Ordering::Release);
         self.0.ended.fetch_add(1, Ordering::Release);
     }
 }
@@ -59,22 +59,22 @@ impl Drop for Turn<'_> {
 impl Pool {
     pub(super) fn new(builder: &mut Builder) -> std::io::Result<Self> {
         let runtime = builder.thread_name("phalanx-user").enable_all().build()?;
-        Ok(Self { runtime, answers: Arc::new(AtomicBool::new(true)), turns: Arc::default() })
+        Ok(Self { runtime, is_responsive: Arc::new(AtomicBool::new(true)), polls: Arc::default() })
     }
 
     /// Calls [`PollCounters::polls_if_all_busy`] with this pool's thread count.
-    pub(super) fn all_taken(&self) -> Option<u64> {
-        self.turns.all_taken(self.runtime.metrics().num_workers())
+    pub(super) fn polls_if_all_busy(&self) -> Option<u64> {
+        self.polls.polls_if_all_busy(self.runtime.metrics().num_workers())
     }
 
-    pub(super) fn ask(&self) {
-        self.answers.store(false, Ordering::Relaxed);
-        let answers = self.answers.clone();
-        self.runtime.spawn(async move { answers.store(true, Ordering::Relaxed) });
+    pub(super) fn probe(&self) {
+        self.is_responsive.store(false, Ordering::Relaxed);
+        let is_responsive = self.is_responsive.clone();
+        self.runtime.spawn(async move { is_responsive.store(true, Ordering::Relaxed) });
     }
 
-    pub(super) fn answers(&self) -> bool {
-        self.answers.load(Ordering::Relaxed)
+    pub(super) fn is_responsive(&self) -> bool {
+        self.is_responsive.load(Ordering::Relaxed)
     }
 }
 

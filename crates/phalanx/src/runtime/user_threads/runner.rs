@@ -6,7 +6,7 @@ use futures_util::FutureExt;
 use phalanx_base::Work;
 use tokio::task::yield_now;
 
-use super::pool::Turns;
+use super::pool::PollCounters;
 use super::{Queue, Shared};
 
 /// The number of tasks that a runner starts before it yields to the other tasks on its thread.
@@ -15,8 +15,8 @@ const BURST_MAX: usize = 32;
 /// A tokio task that takes user tasks from the queue and starts them.
 pub(super) struct Runner {
     pub(super) shared: Arc<Shared>,
-    pub(super) turns: Arc<Turns>,
-    pub(super) shift: u64,
+    pub(super) polls: Arc<PollCounters>,
+    pub(super) epoch: u64,
     pub(super) is_counted: bool,
 }
 
@@ -25,12 +25,12 @@ impl Runner {
         loop {
             for _ in 0..BURST_MAX {
                 let Some(mut work) = self.next() else { return };
-                let turn = self.turns.begin();
+                let guard = self.polls.begin();
                 let has_ended = (&mut work).now_or_never().is_some();
-                drop(turn);
+                drop(guard);
                 if !has_ended {
                     // The spawned task is polled again, which registers its real waker.
-                    tokio::spawn(self.turns.clone().run(work));
+                    tokio::spawn(self.polls.clone().run(work));
                 }
             }
             yield_now().await;
@@ -46,13 +46,13 @@ impl Runner {
             self.uncount(&mut queue);
             return None;
         };
-        queue.begun += 1;
+        queue.started += 1;
         shared.add_runner(&mut queue);
         Some(work)
     }
 
     fn uncount(&mut self, queue: &mut Queue) {
-        if std::mem::take(&mut self.is_counted) && queue.shift == self.shift {
+        if std::mem::take(&mut self.is_counted) && queue.epoch == self.epoch {
             queue.runners -= 1;
         }
     }

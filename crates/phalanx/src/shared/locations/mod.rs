@@ -19,13 +19,13 @@ use tokio::time::Instant;
 
 use super::hosted::{HostedChange, HostedChanges};
 use super::metadata::{MetadataHandle, Ordered};
-use super::tables::{Declared, Mirror, table};
+use super::tables::{Mirror, TableSpec, table};
 use crate::link::links::SharedLinks;
 use crate::runtime::timer::until;
 
 /// The table of worker locations. The greatest generation and fence wins. Records are empty, because the
 /// origin of the log that holds a record identifies the host.
-pub(crate) const TABLE: Declared = ("locations", Rule::Greatest);
+pub(crate) const TABLE: TableSpec = ("locations", Rule::Greatest);
 
 /// The maximum number of formerly hosted workers whose records await removal; equal to a shard's proxy limit.
 /// On overflow the oldest record is never removed, which costs one extra location query.
@@ -41,22 +41,22 @@ fn order_of(generation: Generation, fence: Fence) -> Order {
 
 /// Returns the write that removes the location of a worker that left gracefully. Without it, other nodes
 /// would list the worker as missing once this node is gone.
-pub(crate) fn left(worker: &NodeId, generation: Generation, fence: Fence) -> Ordered {
+pub(crate) fn tombstone(worker: &NodeId, generation: Generation, fence: Fence) -> Ordered {
     Ordered { key: key_of(worker), order: order_of(generation, fence), value: None }
 }
 
 /// The host of each worker, and the number of workers per host.
 #[derive(Default)]
 struct Hosts {
-    of: BTreeMap<NodeId, (Boot, Order)>,
+    by_worker: BTreeMap<NodeId, (Boot, Order)>,
     counts: BTreeMap<Boot, usize>,
 }
 
 impl Hosts {
     fn set(&mut self, worker: &NodeId, host: Option<(Boot, Order)>) {
         let before = match &host {
-            Some(host) => self.of.insert(worker.clone(), host.clone()),
-            None => self.of.remove(worker),
+            Some(host) => self.by_worker.insert(worker.clone(), host.clone()),
+            None => self.by_worker.remove(worker),
         };
         if let Some((before, _)) = before
             && let Some(count) = self.counts.get_mut(&before)
@@ -102,17 +102,21 @@ impl Locations {
     /// Returns the workers whose last recorded host is `host`, each with its generation and fence.
     pub(crate) fn hosted_by(&self, host: &Boot) -> Vec<(NodeId, Generation, Fence)> {
         let hosts = self.hosts.read().unwrap_or_else(PoisonError::into_inner);
-        let its = hosts.of.iter().filter(|(_, (of, _))| of == host);
-        its.map(|(worker, (_, Order(boot, fence)))| {
-            (worker.clone(), Generation::from_u64(*boot), Fence(*fence))
-        })
-        .collect()
+        let hosted = hosts.by_worker.iter().filter(|(_, (boot, _))| boot == host);
+        hosted
+            .map(|(worker, (_, Order(boot, fence)))| {
+                (worker.clone(), Generation::from_u64(*boot), Fence(*fence))
+            })
+            .collect()
     }
 
     /// Returns the control node that hosts a worker, and the worker's generation.
     pub(crate) fn host_of(&self, worker: &NodeId) -> Option<(NodeId, Generation)> {
         let hosts = self.hosts.read().unwrap_or_else(PoisonError::into_inner);
-        hosts.of.get(worker).map(|(host, Order(boot, _))| (host.node.clone(), Generation::from_u64(*boot)))
+        hosts
+            .by_worker
+            .get(worker)
+            .map(|(host, Order(boot, _))| (host.node.clone(), Generation::from_u64(*boot)))
     }
 
     /// Returns a future that resolves when the worker's record changes, or `None` if too many workers are
@@ -120,7 +124,7 @@ impl Locations {
     fn listen(&self, worker: &NodeId) -> Option<OwnedNotified> {
         let mut waited_for = self.waited_for();
         if waited_for.len() >= WAITED_FOR_MAX {
-            waited_for.retain(|_, news| Arc::strong_count(news) > 1);
+            waited_for.retain(|_, notify| Arc::strong_count(notify) > 1);
         }
         if waited_for.len() >= WAITED_FOR_MAX && !waited_for.contains_key(worker) {
             return None;
@@ -132,17 +136,17 @@ impl Locations {
 impl Directory for Locations {
     fn location(&self, worker: &NodeId) -> Option<NodeId> {
         let hosts = self.hosts.read().unwrap_or_else(PoisonError::into_inner);
-        hosts.of.get(worker).map(|(host, _)| host.node.clone())
+        hosts.by_worker.get(worker).map(|(host, _)| host.node.clone())
     }
 
     fn moved(&self, worker: &NodeId, known: Option<&NodeId>) -> BoxFuture<'static, ()> {
-        let news = self.listen(worker);
+        let notify = self.listen(worker);
         // The worker may have moved before the listener was registered.
         if self.location(worker).as_ref() != known {
             return Box::pin(ready(()));
         }
-        match news {
-            Some(news) => Box::pin(news),
+        match notify {
+            Some(notify) => Box::pin(notify),
             None => Box::pin(pending()),
         }
     }
@@ -152,8 +156,8 @@ impl Mirror for Locations {
     fn changed(&self, name: &str, entry: Option<Entry<'_>>) {
         let Ok(worker) = NodeId::new(name) else { return };
         self.hosts().set(&worker, entry.map(|entry| (entry.origin.clone(), entry.order)));
-        let news = self.waited_for().remove(&worker);
-        news.iter().for_each(|news| news.notify_waiters());
+        let notify = self.waited_for().remove(&worker);
+        notify.iter().for_each(|notify| notify.notify_waiters());
     }
 
     fn replaced(&self, entries: &mut dyn Iterator<Item = Entry<'_>>) {
@@ -164,8 +168,8 @@ impl Mirror for Locations {
             }
         }
         *self.hosts() = all;
-        let news = std::mem::take(&mut *self.waited_for());
-        news.values().for_each(|news| news.notify_waiters());
+        let notify = std::mem::take(&mut *self.waited_for());
+        notify.values().for_each(|notify| notify.notify_waiters());
     }
 }
 
@@ -184,14 +188,14 @@ struct Records {
 }
 
 /// The task that records which workers this node hosts.
-pub(crate) struct Locating {
+pub(crate) struct LocationPublisher {
     metadata: MetadataHandle,
     hosted: HostedChanges,
     records: Records,
     links: SharedLinks,
 }
 
-impl Locating {
+impl LocationPublisher {
     pub(crate) fn new(metadata: MetadataHandle, service: ControlService, links: SharedLinks) -> Self {
         Self { metadata, hosted: HostedChanges::new(service), records: Records::default(), links }
     }
@@ -207,9 +211,9 @@ impl Locating {
                         let links = self.links.lock();
                         // An implausible generation would outrank all later records for that name. Callers
                         // find such a worker by querying the control nodes.
-                        changes.retain(|change| links.is_believed(change.generation(), Role::Worker));
+                        changes.retain(|change| links.is_plausible(change.generation(), Role::Worker));
                         drop(links);
-                        self.records.take(Instant::now(), changes)
+                        self.records.handle_changes(Instant::now(), changes)
                     }
                     None => return,
                 },
@@ -231,7 +235,7 @@ impl Records {
 
     /// Returns the writes for newly hosted workers, and schedules removals for workers that are no longer
     /// hosted.
-    fn take(&mut self, now: Instant, changes: Vec<HostedChange>) -> Vec<Ordered> {
+    fn handle_changes(&mut self, now: Instant, changes: Vec<HostedChange>) -> Vec<Ordered> {
         let mut writes = Vec::new();
         for change in changes {
             match change {

@@ -8,15 +8,15 @@ use phalanx_jobs::NodeSummary;
 use tokio::time::{Duration, sleep, timeout};
 
 /// A timeout that is long enough for any step on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 
 async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let looking = async {
+    let polling = async {
         while !holds().await {
             sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(PATIENCE, looking).await.unwrap_or_else(|_| panic!("timed out waiting until {what}"));
+    timeout(TIMEOUT, polling).await.unwrap_or_else(|_| panic!("timed out waiting until {what}"));
 }
 
 fn id(name: &str) -> NodeId {
@@ -24,7 +24,7 @@ fn id(name: &str) -> NodeId {
 }
 
 #[tokio::test]
-async fn whoever_waits_for_a_worker_hears_of_each_word_about_it() {
+async fn waiters_are_woken_when_the_workers_record_changes() {
     let (locations, worker, host) = (Locations::default(), id("w"), id("c0"));
     let boot = |generation| Boot { node: host.clone(), generation: Generation::from_u64(generation) };
     locations.hosts().set(&worker, Some((boot(1), Order(7, 1))));
@@ -37,33 +37,33 @@ async fn whoever_waits_for_a_worker_hears_of_each_word_about_it() {
     assert!(waiting.iter_mut().all(|moved| moved.now_or_never().is_none()));
     locations.changed("w", None);
     for moved in waiting {
-        timeout(PATIENCE, moved).await.unwrap();
+        timeout(TIMEOUT, moved).await.unwrap();
     }
     assert!(locations.waited_for().is_empty());
 }
 
 /// Otherwise simulations would not be deterministic.
 #[tokio::test]
-async fn calls_that_wait_for_one_worker_go_on_in_the_order_in_which_they_came() {
+async fn calls_waiting_for_a_worker_resume_in_arrival_order() {
     const CALLS: usize = 32;
-    let (locations, gone_on) = (Locations::default(), Arc::new(Mutex::new(Vec::new())));
+    let (locations, resumed) = (Locations::default(), Arc::new(Mutex::new(Vec::new())));
     let calls: Vec<_> = (0..CALLS)
         .map(|call| {
-            let (moved, gone_on) = (locations.moved(&id("w"), None), gone_on.clone());
+            let (moved, resumed) = (locations.moved(&id("w"), None), resumed.clone());
             tokio::spawn(async move {
                 moved.await;
-                gone_on.lock().unwrap().push(call);
+                resumed.lock().unwrap().push(call);
             })
         })
         .collect();
     // Let the spawned calls start waiting.
     tokio::task::yield_now().await;
-    assert!(gone_on.lock().unwrap().is_empty());
+    assert!(resumed.lock().unwrap().is_empty());
     locations.changed("w", None);
     for call in calls {
-        timeout(PATIENCE, call).await.unwrap().unwrap();
+        timeout(TIMEOUT, call).await.unwrap().unwrap();
     }
-    assert_eq!(*gone_on.lock().unwrap(), Vec::from_iter(0..CALLS));
+    assert_eq!(*resumed.lock().unwrap(), Vec::from_iter(0..CALLS));
 }
 
 struct Cluster {
@@ -92,12 +92,12 @@ impl Cluster {
 
     /// Kills the worker's owner, and restarts it once a standby hosts the worker. Returns the names of the
     /// owner and the standby.
-    async fn put_at_standby(&mut self) -> (String, String) {
+    async fn move_to_standby(&mut self) -> (String, String) {
         let owner = self.host_after("nobody").await;
         drop(self.controls.remove(&owner));
         let standby = self.host_after(&owner).await;
-        let again = control(&self.secret, &owner, addresses(&self.controls), 1).await;
-        self.controls.insert(owner.clone(), again);
+        let restarted = control(&self.secret, &owner, addresses(&self.controls), 1).await;
+        self.controls.insert(owner.clone(), restarted);
         until("all nodes see the restarted owner", async || {
             let is_owner = |control: &Control| control.ownership().borrow().acting_owner(&id("w"));
             self.controls.values().all(|control| is_owner(control) == Some(id(&owner)))
@@ -150,7 +150,7 @@ fn directory_of(control: &Control) -> Option<NodeId> {
 }
 
 /// Calls the worker, and returns the number of location queries that the call needed.
-async fn questions(control: &Control) -> u64 {
+async fn location_queries(control: &Control) -> u64 {
     let before = control.handles.service.locations_asked();
     let info = control.worker(id("w")).info().await.unwrap();
     assert_eq!(info.boot.node, id("w"));
@@ -158,13 +158,13 @@ async fn questions(control: &Control) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_worker_at_a_standby_is_found_with_one_question_and_a_lie_costs_little() {
+async fn worker_on_standby_takes_one_query_and_false_record_takes_few() {
     let mut cluster = Cluster::start(5).await;
-    let (owner, standby) = cluster.put_at_standby().await;
+    let (owner, standby) = cluster.move_to_standby().await;
     let bystanders = cluster.bystanders([&owner, &standby]);
     let [honest, liar, deceived] = bystanders[..] else { panic!("expected three other control nodes") };
-    assert_eq!(questions(honest).await, 1, "the standby must be queried first");
-    assert_eq!(questions(honest).await, 0, "the location must be cached");
+    assert_eq!(location_queries(honest).await, 1, "the standby must be queried first");
+    assert_eq!(location_queries(honest).await, 0, "the location must be cached");
 
     // A node falsely claims to host the worker, with an order that no other record can outrank.
     let lie = Ordered { key: key_of(&id("w")), order: Order(u64::MAX, u64::MAX), value: Some(Bytes::new()) };
@@ -172,16 +172,16 @@ async fn a_worker_at_a_standby_is_found_with_one_question_and_a_lie_costs_little
     until("the false record has replicated", async || directory_of(deceived) == Some(liar.id().clone()))
         .await;
     assert_eq!(
-        questions(deceived).await,
+        location_queries(deceived).await,
         4,
         "expected queries to the false host, the owner, then all others"
     );
     let at_owner = &cluster.controls[&owner];
-    assert!(questions(at_owner).await <= 4, "the owner must also find the worker");
+    assert!(location_queries(at_owner).await <= 4, "the owner must also find the worker");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_worker_that_moves_is_found_where_it_is() {
+async fn moved_worker_is_found_at_its_new_host() {
     let mut cluster = Cluster::start(3).await;
     let first = cluster.host_after("nobody").await;
     let mover = cluster.controls.remove(&first).unwrap();
@@ -189,13 +189,13 @@ async fn a_worker_that_moves_is_found_where_it_is() {
     drop(mover);
     cluster.host_after(&first).await;
     for control in cluster.controls.values() {
-        assert!(questions(control).await <= 1);
+        assert!(location_queries(control).await <= 1);
     }
 }
 
 /// Otherwise the other nodes would list the worker as missing if its host failed a moment later.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_place_of_a_worker_that_leaves_in_order_is_taken_back_at_once() {
+async fn location_is_removed_at_once_when_worker_leaves_gracefully() {
     let cluster = Cluster::start(2).await;
     cluster.host_after("nobody").await;
     cluster.worker.shutdown().await;
@@ -222,18 +222,20 @@ fn summary(name: &str, fence: u64) -> NodeSummary {
 }
 
 #[test]
-fn a_record_is_taken_back_when_its_worker_stays_away_and_not_before() {
+fn record_is_removed_only_after_retention_period() {
     let (start, mut records) = (Instant::now(), Records::default());
     let wrote = |writes: &[Ordered]| -> Vec<(String, u64, bool)> {
         let each = |write: &Ordered| (write.key.name().to_owned(), write.order.1, write.value.is_some());
         writes.iter().map(each).collect()
     };
-    let began =
-        records.take(start, vec![HostedChange::Began(summary("a", 3)), HostedChange::Began(summary("b", 1))]);
+    let began = records.handle_changes(
+        start,
+        vec![HostedChange::Began(summary("a", 3)), HostedChange::Began(summary("b", 1))],
+    );
     assert_eq!(wrote(&began), [("a".to_owned(), 3, true), ("b".to_owned(), 1, true)]);
     assert_eq!(records.remove_at(), None);
     let ended = HostedChange::Ended(id("a"), Generation::from_u64(7), Fence(3));
-    assert!(records.take(start, vec![ended]).is_empty(), "only the new host must write a record");
+    assert!(records.handle_changes(start, vec![ended]).is_empty(), "only the new host must write a record");
     let kept_until = start + LOST_PROXY_KEPT;
     assert_eq!(records.remove_at(), Some(kept_until));
     assert!(records.removals(kept_until - Duration::from_millis(1)).is_empty());
@@ -242,11 +244,11 @@ fn a_record_is_taken_back_when_its_worker_stays_away_and_not_before() {
 }
 
 #[test]
-fn no_more_lost_workers_wait_than_are_allowed() {
+fn pending_removals_are_capped() {
     let mut records = Records::default();
     let lost =
         |number: usize| HostedChange::Ended(id(&format!("w{number}")), Generation::from_u64(7), Fence(1));
-    records.take(Instant::now(), (0..=LOST_MAX).map(lost).collect());
+    records.handle_changes(Instant::now(), (0..=LOST_MAX).map(lost).collect());
     assert_eq!(records.lost.len(), LOST_MAX);
     assert_eq!(records.lost[0].worker, id("w1"), "the oldest entry must be dropped");
 }

@@ -4,7 +4,7 @@
 //! [`MetadataHandle`]. Each peer has a short outgoing queue. Messages are dropped when it is full, and the
 //! peer requests the missing data later.
 
-mod keeper;
+mod driver;
 
 use std::sync::Arc;
 
@@ -16,8 +16,8 @@ use phalanx_jobs::{Carrier, LinkNumber, Stream};
 use phalanx_metadata::{Key, Order, Status, Table, WriteError};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::knowledge::Knowledge;
-pub(crate) use keeper::start;
+use super::sync_state::SyncState;
+pub(crate) use driver::start;
 
 /// The capacity of a peer's outgoing queue: four megabytes with messages of the maximum size.
 const WAITING_MAX: usize = 16;
@@ -52,7 +52,7 @@ pub(crate) struct MetadataHandle {
     inbox: mpsc::Sender<Input>,
     /// A counter that increases with each change to a table that has no mirror.
     changes: watch::Receiver<u64>,
-    knowledge: watch::Receiver<Knowledge>,
+    sync_state: watch::Receiver<SyncState>,
 }
 
 /// An error writing to the cluster metadata.
@@ -72,12 +72,12 @@ impl MetadataHandle {
         carrier: Arc<dyn Carrier>,
     ) -> impl Future<Output = ()> + Send + 'static {
         let (waiting, queue) = mpsc::channel(WAITING_MAX);
-        self.tell(Input::LinkUp(carrier.peer().clone(), carrier.id(), waiting)).await;
+        self.submit(Input::LinkUp(carrier.peer().clone(), carrier.id(), waiting)).await;
         send(carrier, queue)
     }
 
     pub(crate) async fn link_lost(&self, peer: &NodeId, link: LinkNumber) {
-        self.tell(Input::LinkLost(peer.clone(), link)).await;
+        self.submit(Input::LinkLost(peer.clone(), link)).await;
     }
 
     /// Reads metadata messages from a control node until the stream ends.
@@ -86,20 +86,20 @@ impl MetadataHandle {
             if frame.kind != Kind::Metadata as u8 {
                 return;
             }
-            self.tell(Input::Message(from.clone(), frame.body)).await;
+            self.submit(Input::Message(from.clone(), frame.body)).await;
         }
     }
 
     /// Writes a value. Local readers see it when this returns, and other control nodes shortly afterwards.
     pub(crate) async fn set(&self, key: Key, value: Bytes) -> Result<(), SetError> {
         let (reply, answer) = oneshot::channel();
-        self.tell(Input::Set(key, value, reply)).await;
+        self.submit(Input::Set(key, value, reply)).await;
         Ok(answer.await.map_err(|_| SetError::Stopped)??)
     }
 
     pub(crate) async fn remove(&self, key: Key) -> Result<(), SetError> {
         let (reply, answer) = oneshot::channel();
-        self.tell(Input::Remove(key, reply)).await;
+        self.submit(Input::Remove(key, reply)).await;
         Ok(answer.await.map_err(|_| SetError::Stopped)??)
     }
 
@@ -109,28 +109,28 @@ impl MetadataHandle {
             return Ok(());
         }
         let (reply, answer) = oneshot::channel();
-        self.tell(Input::Ordered(writes, reply)).await;
+        self.submit(Input::Ordered(writes, reply)).await;
         Ok(answer.await.map_err(|_| SetError::Stopped)??)
     }
 
     /// Returns the value of a key, or `None` if it has none or the node is stopping.
     pub(crate) async fn value(&self, key: Key) -> Option<Bytes> {
         let (reply, answer) = oneshot::channel();
-        self.tell(Input::Value(key, reply)).await;
+        self.submit(Input::Value(key, reply)).await;
         answer.await.ok().flatten()
     }
 
     /// Returns a table's entries, sorted by name. The result is empty if the node is stopping.
     pub(crate) async fn table(&self, table: Table) -> Vec<(Key, Bytes)> {
         let (reply, answer) = oneshot::channel();
-        self.tell(Input::Read(table, reply)).await;
+        self.submit(Input::Read(table, reply)).await;
         answer.await.unwrap_or_default()
     }
 
     /// Writes all changes to this node's store now instead of a moment later. Returns whether the store has them.
     pub(crate) async fn store(&self) -> bool {
         let (reply, answer) = oneshot::channel();
-        self.tell(Input::Store(reply)).await;
+        self.submit(Input::Store(reply)).await;
         let Ok(stored) = answer.await else { return false };
         stored.await
     }
@@ -138,7 +138,7 @@ impl MetadataHandle {
     /// Returns statistics about the metadata that this node holds.
     pub(crate) async fn status(&self) -> Status {
         let (reply, answer) = oneshot::channel();
-        self.tell(Input::Status(reply)).await;
+        self.submit(Input::Status(reply)).await;
         answer.await.unwrap_or_default()
     }
 
@@ -148,27 +148,27 @@ impl MetadataHandle {
     }
 
     /// Returns a receiver for the sync state of this node's metadata.
-    pub(crate) fn knowledge(&self) -> watch::Receiver<Knowledge> {
-        self.knowledge.clone()
+    pub(crate) fn sync_state(&self) -> watch::Receiver<SyncState> {
+        self.sync_state.clone()
     }
 
     /// Waits until this node has synced with the other control nodes. Call this before an irreversible action
     /// that must not be based on stale metadata.
-    pub(crate) async fn has_asked(&self) {
+    pub(crate) async fn wait_synced(&self) {
         // An error means that the node has stopped, and will not act anyway.
-        let _ = self.knowledge().wait_for(|knowledge| knowledge.has_asked).await;
+        let _ = self.sync_state().wait_for(|state| state.has_synced).await;
     }
 
     /// Like [`wait_synced`](Self::wait_synced), for callers that may have been suspended with the whole node.
     /// The core must process the current time first to notice that it needs to sync again.
-    pub(crate) async fn has_caught_up(&self) {
+    pub(crate) async fn wait_caught_up(&self) {
         let (reply, answer) = oneshot::channel();
-        self.tell(Input::Time(reply)).await;
+        self.submit(Input::Time(reply)).await;
         let _ = answer.await;
-        self.has_asked().await;
+        self.wait_synced().await;
     }
 
-    async fn tell(&self, input: Input) {
+    async fn submit(&self, input: Input) {
         // Input is dropped if the node is stopping.
         let _ = self.inbox.send(input).await;
     }
@@ -198,8 +198,8 @@ mod tests {
     use phalanx_jobs::wire::rule;
 
     #[test]
-    fn the_wire_has_room_for_the_largest_message() {
-        let room = rule(Kind::Metadata as u8).unwrap().bytes_max;
-        assert!(phalanx_metadata::MESSAGE_BYTES_MAX <= room);
+    fn largest_message_fits_in_a_frame() {
+        let limit = rule(Kind::Metadata as u8).unwrap().bytes_max;
+        assert!(phalanx_metadata::MESSAGE_BYTES_MAX <= limit);
     }
 }

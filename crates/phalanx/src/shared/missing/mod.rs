@@ -5,11 +5,11 @@
 //! owner writes it. Records are replicated to all control nodes and persisted. When a worker returns, its new
 //! host removes the record.
 
-mod gone;
-mod keeping;
-mod known;
-mod remembered;
-mod waiting;
+mod dead_hosts;
+mod queue;
+mod reconciler;
+mod snapshot;
+mod table;
 
 use std::sync::Arc;
 
@@ -22,13 +22,13 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::broadcast;
 
 use super::metadata::MetadataHandle;
-use super::tables::{Declared, table};
-pub(crate) use keeping::Keeping;
-pub(crate) use known::Known;
+use super::tables::{TableSpec, table};
+pub(crate) use reconciler::MissingContext;
+pub(crate) use table::MissingTable;
 
 /// The table of missing workers. The last writer wins. Versions that do not know the table still replicate
 /// it.
-pub(crate) const TABLE: Declared = ("missing", Rule::LastWriter);
+pub(crate) const TABLE: TableSpec = ("missing", Rule::LastWriter);
 
 /// The maximum number of missing workers that are remembered, which is more than an operator would read
 /// through. The most recently lost are kept.
@@ -95,7 +95,7 @@ struct Stored {
 
 impl MissingWorker {
     /// Creates a record from the details that the worker's host has.
-    fn of(missed: MissedWorker, owner: &NodeId, unix_ms: u64) -> Self {
+    fn from_missed(missed: MissedWorker, owner: &NodeId, unix_ms: u64) -> Self {
         let lost_for_ms = u64::try_from(missed.lost_for.as_millis()).unwrap_or(u64::MAX);
         let running = missed.running.into_iter();
         Self {
@@ -183,10 +183,10 @@ const FORGOTTEN_MAX: usize = 256;
 
 /// A handle for listing and forgetting missing workers. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Missing(Arc<(MetadataHandle, Arc<Known>, broadcast::Sender<NodeId>)>);
+pub(crate) struct Missing(Arc<(MetadataHandle, Arc<MissingTable>, broadcast::Sender<NodeId>)>);
 
 impl Missing {
-    pub(crate) fn new(metadata: MetadataHandle, known: Arc<Known>) -> Self {
+    pub(crate) fn new(metadata: MetadataHandle, known: Arc<MissingTable>) -> Self {
         Self(Arc::new((metadata, known, broadcast::Sender::new(FORGOTTEN_MAX))))
     }
 
@@ -194,7 +194,7 @@ impl Missing {
         self.0.2.subscribe()
     }
 
-    pub(crate) fn known(&self) -> &Known {
+    pub(crate) fn table(&self) -> &MissingTable {
         &self.0.1
     }
 
@@ -202,7 +202,7 @@ impl Missing {
     pub(crate) async fn forget(&self, worker: &NodeId) -> bool {
         // Most nodes have no subscriber.
         let _ = self.0.2.send(worker.clone());
-        if self.known().find(worker).is_none() {
+        if self.table().find(worker).is_none() {
             return false;
         }
         if let Err(error) = self.0.0.remove(key_of(worker)).await {
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_has_room_for_what_fits_and_always_says_who_and_since_when() {
+    fn oversized_record_is_shortened_but_keeps_essential_fields() {
         let worker = full(64, 40);
         let bytes = worker.encode();
         assert!(bytes.len() <= RECORD_BYTES_MAX);

@@ -16,18 +16,18 @@ const CERTIFICATE: &str = "the MQTT server certificate is invalid";
 const KEY: &str = "the MQTT server's private key is invalid";
 const AUTHORITIES: &str = "the CA certificates for MQTT clients are invalid";
 
-fn wrong(what: &'static str) -> impl Fn(String) -> MqttError {
+fn invalid(what: &'static str) -> impl Fn(String) -> MqttError {
     move |error| MqttError::Certificate { what, error }
 }
 
 /// A handle for renewing the certificate of a running MQTT listener. Get it from
 /// [`Mqtt::certificate`](super::Mqtt::certificate).
 #[derive(Clone, Default)]
-pub struct MqttCertificate(Arc<Shown>);
+pub struct MqttCertificate(Arc<CertResolver>);
 
 /// The certificate presented to clients. It is `None` until a listener starts or it is renewed.
 #[derive(Default)]
-struct Shown(RwLock<Option<Arc<CertifiedKey>>>);
+struct CertResolver(RwLock<Option<Arc<CertifiedKey>>>);
 
 impl MqttCertificate {
     /// Replaces the certificate chain and private key, both in PEM, for new connections. Existing connections
@@ -43,7 +43,7 @@ impl MqttCertificate {
     }
 
     /// Sets the initial certificate, unless it has already been renewed.
-    fn begin(&self, certified: Arc<CertifiedKey>) {
+    fn init(&self, certified: Arc<CertifiedKey>) {
         self.0.0.write().unwrap_or_else(PoisonError::into_inner).get_or_insert(certified);
     }
 }
@@ -54,13 +54,13 @@ impl fmt::Debug for MqttCertificate {
     }
 }
 
-impl fmt::Debug for Shown {
+impl fmt::Debug for CertResolver {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("CertResolver")
     }
 }
 
-impl ResolvesServerCert for Shown {
+impl ResolvesServerCert for CertResolver {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -68,10 +68,10 @@ impl ResolvesServerCert for Shown {
 
 /// Parses a certificate chain and private key, and checks that they match.
 fn certified(provider: &TlsProvider, certificate: &[u8], key: &[u8]) -> Result<Arc<CertifiedKey>, MqttError> {
-    let chain = certificates(certificate).map_err(wrong(CERTIFICATE))?;
-    let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| wrong(KEY)(error.to_string()))?;
+    let chain = certificates(certificate).map_err(invalid(CERTIFICATE))?;
+    let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| invalid(KEY)(error.to_string()))?;
     let certified = CertifiedKey::from_der(chain, key, &provider.provider());
-    certified.map(Arc::new).map_err(|error| wrong(KEY)(error.to_string()))
+    certified.map(Arc::new).map_err(|error| invalid(KEY)(error.to_string()))
 }
 
 /// Builds the TLS server configuration.
@@ -80,22 +80,22 @@ pub(super) fn server(
     certificate: &[u8],
     key: &[u8],
     clients: Option<&[u8]>,
-    shown: &MqttCertificate,
+    handle: &MqttCertificate,
 ) -> Result<Arc<ServerConfig>, MqttError> {
-    shown.begin(certified(provider, certificate, key)?);
+    handle.init(certified(provider, certificate, key)?);
     let provider = provider.provider();
     let builder = ServerConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions();
-    let builder = builder.map_err(|error| wrong(CERTIFICATE)(error.to_string()))?;
+    let builder = builder.map_err(|error| invalid(CERTIFICATE)(error.to_string()))?;
     let builder = match clients {
         None => builder.with_no_client_auth(),
         Some(authorities) => {
-            let roots = trusted(authorities).map_err(wrong(AUTHORITIES))?;
+            let roots = trusted(authorities).map_err(invalid(AUTHORITIES))?;
             let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
             builder
-                .with_client_cert_verifier(verifier.map_err(|error| wrong(AUTHORITIES)(error.to_string()))?)
+                .with_client_cert_verifier(verifier.map_err(|error| invalid(AUTHORITIES)(error.to_string()))?)
         }
     };
-    Ok(Arc::new(builder.with_cert_resolver(shown.0.clone())))
+    Ok(Arc::new(builder.with_cert_resolver(handle.0.clone())))
 }
 
 /// Parses the client CA certificates. Invalid ones are skipped with a warning, so only the clients that they

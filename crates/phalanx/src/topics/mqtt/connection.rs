@@ -13,59 +13,60 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
+use super::auth::AuthMethod;
+use super::broker::Input;
 use super::certificate;
-use super::door::Input;
-use super::incoming::{Ended, Incoming};
-use super::places::{Introducing, Places};
-use super::proof::Proof;
+use super::incoming::{Incoming, ReadError};
+use super::slots::{ConnectionSlots, HandshakeSlot};
 use super::web::Web;
 use super::writers::Writer;
 use crate::topics::Inbox;
 
 /// How long a client may take to send CONNECT, including the TLS handshake.
-const INTRODUCED_WITHIN: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a refused client may take to read the refusal.
-const REFUSED_WITHIN: Duration = Duration::from_secs(2);
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The settings and state that all connections of a listener share.
-pub(super) struct Entrance {
+pub(super) struct Acceptor {
     pub(super) tls: Option<TlsAcceptor>,
     pub(super) web: Option<Web>,
-    pub(super) proof: Proof,
-    pub(super) places: Arc<Places>,
+    pub(super) auth: AuthMethod,
+    pub(super) slots: Arc<ConnectionSlots>,
     pub(super) inbox: Inbox,
 }
 
-impl Entrance {
+impl Acceptor {
     /// Serves a connection until it closes.
     pub(super) async fn serve(
         self: Arc<Self>,
         connection: ConnectionId,
         stream: Box<dyn ByteStream>,
         address: SocketAddr,
-        mut introducing: Introducing,
+        mut handshake_slot: HandshakeSlot,
     ) {
-        let introduced = tokio::select! {
+        let handshake = tokio::select! {
             biased;
             // Boxed, so that the large TLS handshake state is freed afterwards.
-            introduced = timeout(INTRODUCED_WITHIN, Box::pin(self.introduce(stream, address))) => introduced,
+            handshake = timeout(HANDSHAKE_TIMEOUT, Box::pin(self.handshake(stream, address))) => handshake,
             // A newer client has taken the handshake slot.
-            _ = &mut introducing => return,
+            _ = &mut handshake_slot => return,
         };
-        drop(introducing);
-        let Ok(Ok(Introduced { mut incoming, mut writer, connect, names })) = introduced else { return };
-        let identity = self.proof.identity(&connect, &names).inspect_err(|_| {
+        drop(handshake_slot);
+        let Ok(Ok(Handshake { mut incoming, mut writer, connect, names })) = handshake else { return };
+        let identity = self.auth.identity(&connect, &names).inspect_err(|_| {
             tracing::info!(%address, client = %connect.client_id.escape_debug(), "refused an MQTT client that failed authentication");
         });
-        let let_in = identity.and_then(|identity| Ok((identity, self.places.let_in().ok_or(Refused::Busy)?)));
+        let admission =
+            identity.and_then(|identity| Ok((identity, self.slots.try_admit().ok_or(Refused::Busy)?)));
         // The slot is held until the connection closes.
-        let (identity, _place) = match let_in {
-            Ok(let_in) => let_in,
+        let (identity, _slot) = match admission {
+            Ok(admission) => admission,
             Err(refused) => {
-                let words = Clients::refusal(&connect, refused);
-                let _ = timeout(REFUSED_WITHIN, async {
-                    writer.write_all(&words).await?;
+                let refusal = Clients::refusal(&connect, refused);
+                let _ = timeout(REFUSAL_TIMEOUT, async {
+                    writer.write_all(&refusal).await?;
                     writer.shutdown().await
                 })
                 .await;
@@ -73,51 +74,51 @@ impl Entrance {
             }
         };
         incoming.accepted();
-        let ((alive, mut is_over), (admitted, is_admitted)) = (oneshot::channel(), oneshot::channel());
+        let ((alive, mut closed), (admitted, is_admitted)) = (oneshot::channel(), oneshot::channel());
         let from = Peer { address, identity };
         let opened = Input::Opened { connection, from, connect, writer, admitted, alive };
-        if self.inbox.tell(opened.into()).await.is_err() {
+        if self.inbox.send(opened.into()).await.is_err() {
             return;
         }
         tokio::select! {
             biased;
-            _ = &mut is_over => return incoming.drain().await,
+            _ = &mut closed => return incoming.drain().await,
             _ = is_admitted => {}
         }
-        self.pass_on(connection, incoming, is_over).await;
+        self.forward(connection, incoming, closed).await;
     }
 
     /// Forwards a client's packets to the service until the connection closes.
-    async fn pass_on(
+    async fn forward(
         &self,
         connection: ConnectionId,
         mut incoming: Incoming,
-        mut is_over: oneshot::Receiver<()>,
+        mut closed: oneshot::Receiver<()>,
     ) {
         loop {
             let next = tokio::select! {
                 biased;
-                _ = &mut is_over => return incoming.drain().await,
+                _ = &mut closed => return incoming.drain().await,
                 next = incoming.next() => next,
             };
             let (input, is_last) = match next {
                 Ok(packets) => (Input::Packets(connection, packets), false),
-                Err(Ended::Malformed(malformed)) => (Input::Malformed(connection, malformed), true),
-                Err(Ended::Lost) => (Input::Lost(connection), true),
+                Err(ReadError::Malformed(malformed)) => (Input::Malformed(connection, malformed), true),
+                Err(ReadError::Lost) => (Input::Lost(connection), true),
             };
-            if self.inbox.tell(input.into()).await.is_err() {
+            if self.inbox.send(input.into()).await.is_err() {
                 return;
             }
             if is_last {
                 // Wait for the write half to send the final packet.
-                let _ = is_over.await;
+                let _ = closed.await;
                 return incoming.drain().await;
             }
         }
     }
 
     /// Performs the TLS and WebSocket handshakes if configured, and reads the CONNECT packet.
-    async fn introduce(&self, stream: Box<dyn ByteStream>, address: SocketAddr) -> io::Result<Introduced> {
+    async fn handshake(&self, stream: Box<dyn ByteStream>, address: SocketAddr) -> io::Result<Handshake> {
         let mut names = Vec::new();
         let stream: Box<dyn ByteStream> = match &self.tls {
             None => stream,
@@ -126,7 +127,7 @@ impl Entrance {
                 let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
                 names = certificates
                     .first()
-                    .map(|of_client: &CertificateDer<'_>| certificate::names(of_client))
+                    .map(|leaf: &CertificateDer<'_>| certificate::names(leaf))
                     .unwrap_or_default();
                 Box::new(stream)
             }
@@ -138,15 +139,15 @@ impl Entrance {
         let (reader, mut writer) = tokio::io::split(stream);
         let mut incoming = Incoming::new(reader);
         match incoming.first().await {
-            Ok(Packet::Connect(connect)) => Ok(Introduced { incoming, writer, connect, names }),
+            Ok(Packet::Connect(connect)) => Ok(Handshake { incoming, writer, connect, names }),
             // The decoder rejects any other first packet.
             Ok(_) => Err(io::ErrorKind::InvalidData.into()),
-            Err(Ended::Lost) => {
+            Err(ReadError::Lost) => {
                 // Give a client that violated the WebSocket protocol time to read the close frame.
                 incoming.drain().await;
                 Err(io::ErrorKind::UnexpectedEof.into())
             }
-            Err(Ended::Malformed(malformed)) => {
+            Err(ReadError::Malformed(malformed)) => {
                 writer.write_all(&malformed.last_words()).await?;
                 writer.shutdown().await?;
                 Err(io::ErrorKind::InvalidData.into())
@@ -156,7 +157,7 @@ impl Entrance {
 }
 
 /// A connection whose client has sent CONNECT.
-struct Introduced {
+struct Handshake {
     incoming: Incoming,
     writer: Writer,
     connect: Box<Connect>,

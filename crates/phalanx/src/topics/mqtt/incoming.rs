@@ -13,22 +13,22 @@ use tokio::io::{AsyncRead, ReadBuf, ReadHalf};
 use tokio::time::{Duration, Instant, timeout};
 
 /// The size of the read buffer.
-const ROOM_BYTES: usize = 64 << 10;
+const READ_BUFFER_BYTES: usize = 64 << 10;
 
 thread_local! {
     /// A read buffer shared by all connections on a thread, so that idle connections need no buffer of their
     /// own.
-    static ROOM: RefCell<Box<[u8]>> = RefCell::new(vec![0; ROOM_BYTES].into());
+    static READ_BUFFER: RefCell<Box<[u8]>> = RefCell::new(vec![0; READ_BUFFER_BYTES].into());
 }
 
 /// The maximum number of packets sent to the service at once. The rest wait here, and then at the client.
 const PACKETS_MAX: usize = 256;
 
 /// The minimum interval between reports to the service that a packet is still arriving.
-const PART_PAUSE: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a closing connection is still read from.
-const DRAINED_WITHIN: Duration = Duration::from_secs(2);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The read half of an MQTT connection.
 pub(super) struct Incoming {
@@ -36,16 +36,16 @@ pub(super) struct Incoming {
     decoder: Decoder,
     bytes: BytesMut,
     /// When a partial packet was last reported to the service.
-    part_told_at: Instant,
+    progress_reported_at: Instant,
 }
 
 /// The reason why no more packets can be read.
-pub(super) enum Ended {
+pub(super) enum ReadError {
     Lost,
     Malformed(Malformed),
 }
 
-impl From<io::Error> for Ended {
+impl From<io::Error> for ReadError {
     fn from(_: io::Error) -> Self {
         Self::Lost
     }
@@ -53,14 +53,14 @@ impl From<io::Error> for Ended {
 
 impl Incoming {
     pub(super) fn new(reader: ReadHalf<Box<dyn ByteStream>>) -> Self {
-        Self { reader, decoder: Decoder::new(), bytes: BytesMut::new(), part_told_at: Instant::now() }
+        Self { reader, decoder: Decoder::new(), bytes: BytesMut::new(), progress_reported_at: Instant::now() }
     }
 
     /// Waits for the first packet. Anything that the client sends after it stays buffered until the client is
     /// [accepted](Self::accepted).
-    pub(super) async fn first(&mut self) -> Result<Packet, Ended> {
+    pub(super) async fn first(&mut self) -> Result<Packet, ReadError> {
         loop {
-            if let Some(first) = self.decoder.decode(&mut self.bytes).map_err(Ended::Malformed)? {
+            if let Some(first) = self.decoder.decode(&mut self.bytes).map_err(ReadError::Malformed)? {
                 return Ok(first);
             }
             self.read().await?;
@@ -74,11 +74,11 @@ impl Incoming {
 
     /// Waits for packets and returns those that have arrived. An empty list means that a large packet is
     /// still arriving, so the client is alive. Cancellation safe.
-    pub(super) async fn next(&mut self) -> Result<Vec<Packet>, Ended> {
+    pub(super) async fn next(&mut self) -> Result<Vec<Packet>, ReadError> {
         let mut has_read = false;
         loop {
             let packets = self.decode()?;
-            if !packets.is_empty() || (has_read && self.is_part_told()) {
+            if !packets.is_empty() || (has_read && self.should_report_progress()) {
                 return Ok(packets);
             }
             self.read().await?;
@@ -86,14 +86,14 @@ impl Incoming {
         }
     }
 
-    fn decode(&mut self) -> Result<Vec<Packet>, Ended> {
+    fn decode(&mut self) -> Result<Vec<Packet>, ReadError> {
         let mut packets = Vec::new();
         while packets.len() < PACKETS_MAX {
             match self.decoder.decode(&mut self.bytes) {
                 Ok(Some(packet)) => packets.push(packet),
                 Ok(None) => break,
                 // Return the valid packets first. The next call hits the error again.
-                Err(malformed) if packets.is_empty() => return Err(Ended::Malformed(malformed)),
+                Err(malformed) if packets.is_empty() => return Err(ReadError::Malformed(malformed)),
                 Err(_) => break,
             }
         }
@@ -101,13 +101,13 @@ impl Incoming {
     }
 
     /// Returns whether to report a partial packet now, and if so restarts the interval.
-    fn is_part_told(&mut self) -> bool {
+    fn should_report_progress(&mut self) -> bool {
         let now = Instant::now();
-        let is_told = self.part_told_at + PART_PAUSE <= now;
-        if is_told {
-            self.part_told_at = now;
+        let is_due = self.progress_reported_at + PROGRESS_INTERVAL <= now;
+        if is_due {
+            self.progress_reported_at = now;
         }
-        is_told
+        is_due
     }
 
     /// Reads once. Cancellation safe.
@@ -118,12 +118,12 @@ impl Incoming {
             *bytes = BytesMut::new();
         }
         poll_fn(|cx| {
-            ROOM.with_borrow_mut(|room| {
-                let mut room = ReadBuf::new(room);
-                ready!(Pin::new(&mut *reader).poll_read(cx, &mut room))?;
-                bytes.extend_from_slice(room.filled());
-                let is_over = room.filled().is_empty();
-                Poll::Ready(if is_over { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(()) })
+            READ_BUFFER.with_borrow_mut(|buffer| {
+                let mut buffer = ReadBuf::new(buffer);
+                ready!(Pin::new(&mut *reader).poll_read(cx, &mut buffer))?;
+                bytes.extend_from_slice(buffer.filled());
+                let is_eof = buffer.filled().is_empty();
+                Poll::Ready(if is_eof { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(()) })
             })
         })
         .await
@@ -138,7 +138,7 @@ impl Incoming {
             }
         };
         // A client that keeps sending is cut off.
-        let _ = timeout(DRAINED_WITHIN, until_end).await;
+        let _ = timeout(DRAIN_TIMEOUT, until_end).await;
     }
 }
 
@@ -153,7 +153,7 @@ mod tests {
     const CONNECT: &[u8] = &[0x10, 13, 0, 4, b'M', b'Q', b'T', b'T', 4, 2, 0, 60, 0, 1, b'd'];
     const PING: &[u8] = &[0xC0, 0];
 
-    async fn introduced() -> (Incoming, DuplexStream) {
+    async fn connected() -> (Incoming, DuplexStream) {
         let (ours, mut theirs) = tokio::io::duplex(1 << 20);
         let ours: Box<dyn ByteStream> = Box::new(ours);
         let mut incoming = Incoming::new(tokio::io::split(ours).0);
@@ -164,13 +164,16 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_that_sends_a_large_packet_slowly_is_heard_once_a_second() {
-        let (mut incoming, mut client) = introduced().await;
+    async fn slow_large_packet_is_reported_once_a_second() {
+        let (mut incoming, mut client) = connected().await;
         // A 300-byte message that arrives a few bytes at a time.
         client.write_all(&[0x30, 0xAC, 0x02, 0, 1, b'a']).await.unwrap();
-        assert!(timeout(PART_PAUSE / 2, incoming.next()).await.is_err(), "progress was reported too early");
+        assert!(
+            timeout(PROGRESS_INTERVAL / 2, incoming.next()).await.is_err(),
+            "progress was reported too early"
+        );
         for _ in 0..3 {
-            advance(PART_PAUSE).await;
+            advance(PROGRESS_INTERVAL).await;
             client.write_all(b"part").await.unwrap();
             let packets = incoming.next().await.ok().unwrap();
             assert!(packets.is_empty());
@@ -182,8 +185,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_that_rests_has_no_memory_whatever_it_has_sent() {
-        let (mut incoming, mut client) = introduced().await;
+    async fn idle_connection_holds_no_buffer() {
+        let (mut incoming, mut client) = connected().await;
         let large = [&[0x30, 0x80, 0x80, 0x20, 0, 1, b'a'][..], &vec![0; (512 << 10) - 3]].concat();
         for packet in [PING, &large, PING] {
             client.write_all(packet).await.unwrap();

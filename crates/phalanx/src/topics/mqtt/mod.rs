@@ -5,25 +5,25 @@
 //! arrive over links instead. `writers` writes to all clients. The protocol logic is in `phalanx-mqtt`, which
 //! `broker` drives on the service's task. `admin` is the API for managing clients.
 
+mod admin;
+mod auth;
+mod broker;
 mod certificate;
 mod connection;
-mod door;
 mod incoming;
 mod listener;
-mod operating;
 mod passwords;
-mod places;
-mod proof;
 mod rules;
 mod settings;
+mod slots;
 #[cfg(test)]
 mod tests;
 mod web;
 mod workers;
 mod writers;
 
+pub(super) use broker::{Broker, Completion, Input};
 pub use certificate::MqttCertificate;
-pub(super) use door::{Door, Input, News};
 use listener::listen;
 use passwords::{Holder, Passwords};
 pub use rules::RuleChangeError;

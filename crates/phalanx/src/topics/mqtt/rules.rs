@@ -5,24 +5,24 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use phalanx_base::Spawn;
-use phalanx_metadata::{Key, Rule as Wins};
+use phalanx_metadata::{Key, Rule as MergeRule};
 use phalanx_mqtt::{Action, Rule, Rules, Who};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::door::Input;
+use super::broker::Input;
 use crate::shared::metadata::{MetadataHandle, SetError};
-use crate::shared::tables::{Declared, table};
+use crate::shared::tables::{TableSpec, table};
 use crate::topics::{Inbox, Stopped};
 
 /// The table of access rules. The last writer wins.
-pub(crate) const TABLE: Declared = ("topic-rules", Wins::LastWriter);
+pub(crate) const TABLE: TableSpec = ("topic-rules", MergeRule::LastWriter);
 
 /// The format version of a stored rule.
-const FORM: u8 = 1;
+const FORMAT: u8 = 1;
 
 /// How long clients are held back while this node fetches the rules from other control nodes.
-const KNOWN_WITHIN: Duration = Duration::from_secs(5);
+const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An error saving a change to the access rules. Nothing has changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -52,9 +52,9 @@ impl RuleTable {
     /// Removes a rule. Returns whether it existed.
     pub(crate) async fn revoke(&self, rule: &Rule) -> Result<bool, RuleChangeError> {
         let key = key(&encode(rule));
-        let was_there = self.0.value(key.clone()).await.is_some();
+        let existed = self.0.value(key.clone()).await.is_some();
         self.0.remove(key).await?;
-        Ok(was_there)
+        Ok(existed)
     }
 
     /// Returns all rules, sorted. Rules written by a later version are skipped.
@@ -66,21 +66,21 @@ impl RuleTable {
     }
 
     /// Waits until this node has synced the rules with the other control nodes.
-    async fn are_known(&self, inbox: &Inbox) {
-        inbox.is_formed().await;
+    async fn wait_synced(&self, inbox: &Inbox) {
+        inbox.wait_formed().await;
         // A round trip to the metadata driver ensures that it has seen the current members.
         self.list().await;
-        self.0.has_asked().await;
+        self.0.wait_synced().await;
     }
 
     /// Sends every change of the rules to the service until the node stops.
-    async fn tell_changes(self, inbox: Inbox, mut changes: watch::Receiver<u64>, mut told: Vec<Rule>) {
+    async fn forward_changes(self, inbox: Inbox, mut changes: watch::Receiver<u64>, mut sent: Vec<Rule>) {
         while changes.changed().await.is_ok() {
             let rules = self.list().await;
-            if rules != told && tell(&inbox, &rules).await.is_err() {
+            if rules != sent && send_rules(&inbox, &rules).await.is_err() {
                 return;
             }
-            told = rules;
+            sent = rules;
         }
     }
 }
@@ -89,8 +89,8 @@ impl RuleTable {
 /// [`SYNC_TIMEOUT`].
 pub(super) async fn follow(inbox: &Inbox) {
     let begin = || async {
-        let table = RuleTable::new(inbox.parts().metadata.clone());
-        if timeout(KNOWN_WITHIN, table.are_known(inbox)).await.is_err() {
+        let table = RuleTable::new(inbox.context().metadata.clone());
+        if timeout(SYNC_TIMEOUT, table.wait_synced(inbox)).await.is_err() {
             tracing::warn!(
                 "timed out fetching the MQTT access rules from other control nodes; clients may be \
                  wrongly denied until they arrive"
@@ -100,16 +100,16 @@ pub(super) async fn follow(inbox: &Inbox) {
         changes.mark_unchanged();
         let rules = table.list().await;
         // A stopping node has no clients.
-        if tell(inbox, &rules).await.is_ok() {
-            let telling = table.tell_changes(inbox.clone(), changes, rules);
-            inbox.parts().spawn.spawn_topics(Box::pin(telling));
+        if send_rules(inbox, &rules).await.is_ok() {
+            let forwarding = table.forward_changes(inbox.clone(), changes, rules);
+            inbox.context().spawn.spawn_topics(Box::pin(forwarding));
         }
     };
     inbox.rules_followed().get_or_init(begin).await;
 }
 
-async fn tell(inbox: &Inbox, rules: &[Rule]) -> Result<(), Stopped> {
-    inbox.tell(Input::Rules(Arc::new(Rules::new(rules.iter().cloned()))).into()).await
+async fn send_rules(inbox: &Inbox, rules: &[Rule]) -> Result<(), Stopped> {
+    inbox.send(Input::Rules(Arc::new(Rules::new(rules.iter().cloned()))).into()).await
 }
 
 fn key(value: &[u8]) -> Key {
@@ -130,12 +130,13 @@ fn encode(rule: &Rule) -> Bytes {
         Action::Subscribe => 1,
         Action::Both => 2,
     };
-    let value = postcard::to_stdvec(&(FORM, kind, who, action, rule.filter()));
+    let value = postcard::to_stdvec(&(FORMAT, kind, who, action, rule.filter()));
     value.expect("numbers and strings always encode").into()
 }
 
 fn decode(value: &[u8]) -> Option<Rule> {
-    let (form, kind, who, action, filter): (u8, u8, String, u8, String) = postcard::from_bytes(value).ok()?;
+    let (format, kind, who, action, filter): (u8, u8, String, u8, String) =
+        postcard::from_bytes(value).ok()?;
     let who = match kind {
         0 => Who::Anyone,
         1 => Who::Client(who),
@@ -150,7 +151,7 @@ fn decode(value: &[u8]) -> Option<Rule> {
         2 => Action::Both,
         _ => return None,
     };
-    Rule::new(who, action, &filter).ok().filter(|_| form == FORM)
+    Rule::new(who, action, &filter).ok().filter(|_| format == FORMAT)
 }
 
 #[cfg(test)]
@@ -159,7 +160,7 @@ mod tests {
 
     /// Later versions must be able to read stored rules.
     #[test]
-    fn rules_are_stored_in_the_form_of_their_first_version() {
+    fn rule_format_is_pinned() {
         let rule = Rule::new(Who::Client("c".to_owned()), Action::Subscribe, "a/%c").unwrap();
         assert_eq!(encode(&rule), [&[1, 1, 1, b'c', 1, 4][..], b"a/%c"].concat());
         let worker = Rule::new(Who::Worker("w".to_owned()), Action::Both, "a").unwrap();

@@ -28,7 +28,7 @@ pub(super) struct Tls {
     certificate: Vec<u8>,
     key: Arc<zeroize::Zeroizing<Vec<u8>>>,
     clients: Option<Vec<u8>>,
-    shown: MqttCertificate,
+    handle: MqttCertificate,
 }
 
 /// An error starting an MQTT listener or renewing its certificate.
@@ -82,7 +82,7 @@ impl Mqtt {
             certificate: certificate.into(),
             key,
             clients: None,
-            shown: MqttCertificate::default(),
+            handle: MqttCertificate::default(),
         });
         Self { tls, ..Self::tcp(listen) }
     }
@@ -100,7 +100,7 @@ impl Mqtt {
     /// of these settings share the certificate.
     #[must_use]
     pub fn certificate(&self) -> Option<MqttCertificate> {
-        self.tls.as_ref().map(|tls| tls.shown.clone())
+        self.tls.as_ref().map(|tls| tls.handle.clone())
     }
 
     /// Accepts MQTT over WebSocket, for example from web pages, at any path and with the subprotocol `mqtt`.
@@ -142,8 +142,8 @@ impl Mqtt {
         }
         let tls = self.tls.as_ref();
         let server = tls.map(|tls| {
-            let Tls { certificate, key, clients, shown } = tls;
-            certificate::server(provider, certificate, key, clients.as_deref(), shown)
+            let Tls { certificate, key, clients, handle } = tls;
+            certificate::server(provider, certificate, key, clients.as_deref(), handle)
         });
         server.transpose()
     }

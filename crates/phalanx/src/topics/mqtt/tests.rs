@@ -17,7 +17,7 @@ use crate::topics::tests::cluster;
 use crate::{Config, Control, Mqtt, MqttError, Secret, SystemEntropy, Topic, TopicAction, TopicRule, Who};
 
 /// A timeout that is long enough for any step on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 const ACCEPTED: u8 = 0;
 const BAD_CREDENTIALS: u8 = 4;
@@ -49,7 +49,7 @@ impl Device {
     }
 
     /// Sends CONNECT and returns the CONNACK code.
-    async fn introduce(&mut self, id: &str, password: Option<&str>) -> u8 {
+    async fn connect(&mut self, id: &str, password: Option<&str>) -> u8 {
         let flags = if password.is_some() { 0b1100_0010 } else { 0b10 };
         let mut body = [&text("MQTT")[..], &[4, flags, 0, 60], &text(id)].concat();
         if let Some(password) = password {
@@ -61,15 +61,15 @@ impl Device {
     }
 
     /// Sends CONNECT with a will, and asserts that it is accepted.
-    async fn introduce_with_will(&mut self, id: &str, topic: &str, words: &str) {
-        let body = [&text("MQTT")[..], &[4, 0b110, 0, 60], &text(id), &text(topic), &text(words)].concat();
+    async fn connect_with_will(&mut self, id: &str, topic: &str, payload: &str) {
+        let body = [&text("MQTT")[..], &[4, 0b110, 0, 60], &text(id), &text(topic), &text(payload)].concat();
         self.0.write_all(&packet(0x10, &body)).await.unwrap();
         assert_eq!(self.read(4).await, [0x20, 2, 0, ACCEPTED]);
     }
 
     async fn read(&mut self, count: usize) -> Vec<u8> {
         let mut bytes = vec![0; count];
-        timeout(PATIENCE, self.0.read_exact(&mut bytes)).await.expect("a response should arrive").unwrap();
+        timeout(TIMEOUT, self.0.read_exact(&mut bytes)).await.expect("a response should arrive").unwrap();
         bytes
     }
 
@@ -85,53 +85,53 @@ impl Device {
     }
 
     /// Asserts that the next packet is the given QoS 0 message.
-    async fn hears(&mut self, topic: &str, payload: &str) {
+    async fn expect_message(&mut self, topic: &str, payload: &str) {
         let expected = packet(0x30, &[&text(topic), payload.as_bytes()].concat());
         assert_eq!(self.read(expected.len()).await, expected);
     }
 }
 
 #[tokio::test]
-async fn clients_and_programs_hear_each_other() {
+async fn mqtt_clients_and_applications_exchange_messages() {
     let control = control().await;
     let topics = control.topics();
     let address = topics.listen_mqtt(Mqtt::tcp(loopback()).open()).await.unwrap();
     let mut device = Device::tcp(address).await;
-    assert_eq!(device.introduce("device", None).await, ACCEPTED);
+    assert_eq!(device.connect("device", None).await, ACCEPTED);
     assert_eq!(device.subscribe("plant/+/fan").await, 0);
     let raw = Topic::bytes("plant/#");
-    let mut program = topics.subscribe(&raw).await.unwrap();
+    let mut subscriber = topics.subscribe(&raw).await.unwrap();
     device.publish("plant/7/heat", "31").await;
-    let message = timeout(PATIENCE, program.next()).await.unwrap().unwrap();
+    let message = timeout(TIMEOUT, subscriber.next()).await.unwrap().unwrap();
     assert_eq!((message.topic().as_str(), message.value().unwrap().as_ref()), ("plant/7/heat", &b"31"[..]));
     topics.publish("plant/7/fan", &raw, &Bytes::from_static(b"on")).await.unwrap();
-    device.hears("plant/7/fan", "on").await;
+    device.expect_message("plant/7/fan", "on").await;
     let clients = topics.mqtt_clients(None).await;
     assert_eq!((clients.len(), clients[0].id.as_str(), clients[0].subscriptions), (1, "device", 1));
     assert!(topics.mqtt_clients(Some("device")).await.is_empty());
     assert!(topics.kick_mqtt_client("device").await && !topics.kick_mqtt_client("other").await);
     assert_eq!(
-        timeout(PATIENCE, device.0.read(&mut [0; 8])).await.unwrap().unwrap(),
+        timeout(TIMEOUT, device.0.read(&mut [0; 8])).await.unwrap().unwrap(),
         0,
         "the connection must be closed"
     );
 }
 
 #[tokio::test]
-async fn a_password_opens_its_own_topics_and_rules_open_others() {
+async fn password_grants_own_topics_and_rules_grant_others() {
     let control = control().await;
     let topics = control.topics();
     let address = topics.listen_mqtt(Mqtt::tcp(loopback())).await.unwrap();
     let password = topics.mqtt_password("device");
     for (id, password) in [("device", None), ("other", Some(&*password)), ("device", Some("p1-")), ("", None)]
     {
-        assert_eq!(Device::tcp(address).await.introduce(id, password).await, BAD_CREDENTIALS, "{id}");
+        assert_eq!(Device::tcp(address).await.connect(id, password).await, BAD_CREDENTIALS, "{id}");
     }
     let mut device = Device::tcp(address).await;
-    assert_eq!(device.introduce("device", Some(&password)).await, ACCEPTED);
+    assert_eq!(device.connect("device", Some(&password)).await, ACCEPTED);
     assert_eq!(device.subscribe("clients/device/#").await, 0);
     device.publish("clients/device/a", "its own").await;
-    device.hears("clients/device/a", "its own").await;
+    device.expect_message("clients/device/a", "its own").await;
     assert_eq!(device.subscribe("plant/heat").await, 0x80);
 
     let rule = TopicRule::new(Who::Client("device".to_owned()), TopicAction::Both, "plant/#").unwrap();
@@ -139,14 +139,14 @@ async fn a_password_opens_its_own_topics_and_rules_open_others() {
     assert_eq!(topics.rules().await, std::slice::from_ref(&rule));
     // The rule reaches the service a moment later.
     let allowed = async { while device.subscribe("plant/heat").await != 0 {} };
-    timeout(PATIENCE, allowed).await.unwrap();
+    timeout(TIMEOUT, allowed).await.unwrap();
     device.publish("plant/heat", "21").await;
-    device.hears("plant/heat", "21").await;
+    device.expect_message("plant/heat", "21").await;
     assert!(topics.revoke(&rule).await.unwrap() && !topics.revoke(&rule).await.unwrap());
 }
 
 #[tokio::test]
-async fn rules_for_a_user_are_for_those_that_prove_it() {
+async fn user_rules_apply_only_to_authenticated_users() {
     let control = control().await;
     let topics = control.topics();
     let rule = TopicRule::new(Who::User("anna".to_owned()), TopicAction::Both, "plant/#").unwrap();
@@ -156,14 +156,14 @@ async fn rules_for_a_user_are_for_those_that_prove_it() {
     // Each client sends the user name `anna`.
     for (id, password, code) in [("device", &device, 0x80), ("anna:phone", &anna, 0), ("", &anna, 0)] {
         let mut client = Device::tcp(address).await;
-        assert_eq!(client.introduce(id, Some(password)).await, ACCEPTED);
+        assert_eq!(client.connect(id, Some(password)).await, ACCEPTED);
         assert_eq!(client.subscribe("plant/heat").await, code, "{id}");
     }
-    assert_eq!(Device::tcp(address).await.introduce("device", Some(&anna)).await, BAD_CREDENTIALS);
+    assert_eq!(Device::tcp(address).await.connect("device", Some(&anna)).await, BAD_CREDENTIALS);
 }
 
 #[tokio::test]
-async fn a_fresh_node_knows_what_clients_may_do_before_it_lets_them_in() {
+async fn new_node_loads_rules_before_accepting_clients() {
     let secret = Secret::generate(&SystemEntropy::new());
     let start = async |id, peers: Vec<SocketAddr>| {
         let builder = Control::builder("plant", &secret).id(id).listen("127.0.0.1:0").config(Config::local());
@@ -176,22 +176,22 @@ async fn a_fresh_node_knows_what_clients_may_do_before_it_lets_them_in() {
     let topics = fresh.topics();
     let address = topics.listen_mqtt(Mqtt::tcp(loopback())).await.unwrap();
     let mut device = Device::tcp(address).await;
-    assert_eq!(device.introduce("device", Some(&topics.mqtt_password("device"))).await, ACCEPTED);
+    assert_eq!(device.connect("device", Some(&topics.mqtt_password("device"))).await, ACCEPTED);
     assert_eq!(device.subscribe("plant/heat").await, 0);
 }
 
 #[tokio::test]
-async fn a_node_that_stops_publishes_the_wills_of_its_clients() {
+async fn stopping_node_publishes_its_clients_wills() {
     let [stays, ends] = cluster().await;
     let mut wills = stays.topics().subscribe(&Topic::bytes("wills/#")).await.unwrap();
     let address = ends.topics().listen_mqtt(Mqtt::tcp(loopback()).open()).await.unwrap();
     let mut device = Device::tcp(address).await;
-    device.introduce_with_will("device", "wills/device", "gone").await;
+    device.connect_with_will("device", "wills/device", "gone").await;
     ends.shutdown().await;
-    let will = timeout(PATIENCE, wills.next()).await.unwrap().unwrap();
+    let will = timeout(TIMEOUT, wills.next()).await.unwrap().unwrap();
     assert_eq!((will.topic().as_str(), &will.payload()[..]), ("wills/device", &b"gone"[..]));
     assert_eq!(
-        timeout(PATIENCE, device.0.read(&mut [0; 8])).await.unwrap().unwrap(),
+        timeout(TIMEOUT, device.0.read(&mut [0; 8])).await.unwrap().unwrap(),
         0,
         "the connection must be closed"
     );
@@ -205,7 +205,7 @@ fn signed(authority: &rcgen::Issuer<'_, rcgen::KeyPair>, name: &str) -> (rcgen::
 }
 
 #[tokio::test]
-async fn a_certificate_names_the_id_of_its_client() {
+async fn client_certificate_determines_client_id() {
     let key = rcgen::KeyPair::generate().unwrap();
     let mut authority = rcgen::CertificateParams::new(Vec::<String>::new()).unwrap();
     authority.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
@@ -233,12 +233,12 @@ async fn a_certificate_names_the_id_of_its_client() {
         let stream = TcpStream::connect(address).await.unwrap();
         let name = ServerName::try_from("localhost").unwrap();
         let mut device = Device(Box::new(connector.connect(name, stream).await.unwrap()));
-        assert_eq!(device.introduce(id, None).await, code);
+        assert_eq!(device.connect(id, None).await, code);
     }
 }
 
 /// Connects and returns the node's certificate, or `None` if `authority` did not sign it.
-async fn shown_to(authority: &rcgen::Certificate, address: SocketAddr) -> Option<Vec<u8>> {
+async fn server_certificate(authority: &rcgen::Certificate, address: SocketAddr) -> Option<Vec<u8>> {
     let mut roots = RootCertStore::empty();
     roots.add(authority.der().clone()).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -250,7 +250,7 @@ async fn shown_to(authority: &rcgen::Certificate, address: SocketAddr) -> Option
 }
 
 #[tokio::test]
-async fn a_certificate_is_renewed_while_clients_come() {
+async fn certificate_is_renewed_while_listening() {
     let own = || {
         let key = rcgen::KeyPair::generate().unwrap();
         (rcgen::CertificateParams::new(vec!["localhost".into()]).unwrap().self_signed(&key).unwrap(), key)
@@ -260,17 +260,20 @@ async fn a_certificate_is_renewed_while_clients_come() {
     let mqtt = Mqtt::tls(loopback(), former.pem(), former_key.serialize_pem());
     let certificate = mqtt.certificate().unwrap();
     let address = control.topics().listen_mqtt(mqtt).await.unwrap();
-    assert_eq!(shown_to(&former, address).await.unwrap(), former.der().to_vec());
+    assert_eq!(server_certificate(&former, address).await.unwrap(), former.der().to_vec());
     let foreign = certificate.renew(next.pem(), former_key.serialize_pem());
     assert!(matches!(foreign, Err(MqttError::Certificate { .. })), "{foreign:?}");
-    assert!(shown_to(&former, address).await.is_some(), "a mismatched key must not change the certificate");
+    assert!(
+        server_certificate(&former, address).await.is_some(),
+        "a mismatched key must not change the certificate"
+    );
     certificate.renew(next.pem(), next_key.serialize_pem()).unwrap();
-    assert_eq!(shown_to(&next, address).await.unwrap(), next.der().to_vec());
-    assert_eq!(shown_to(&former, address).await, None);
+    assert_eq!(server_certificate(&next, address).await.unwrap(), next.der().to_vec());
+    assert_eq!(server_certificate(&former, address).await, None);
 }
 
 #[tokio::test]
-async fn what_cannot_be_listened_on_is_told() {
+async fn invalid_listener_settings_are_reported() {
     let control = control().await;
     let topics = control.topics();
     let open = topics.listen_mqtt(Mqtt::tcp("0.0.0.0:0".parse().unwrap()).open()).await;

@@ -16,26 +16,26 @@ use phalanx_mqtt::WorkerClient;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf};
 use tokio::sync::{Semaphore, mpsc};
 
-use super::connection::Entrance;
-use super::places::Places;
-use super::proof::Proof;
+use super::auth::AuthMethod;
+use super::connection::Acceptor;
 use super::rules;
+use super::slots::ConnectionSlots;
 use crate::topics::{Inbox, Topics};
 
 /// The size of the pipe between a client's connection and the stream, in each direction.
 const PIPE_BYTES: usize = 64 << 10;
 
 /// The maximum size of a chunk. The worker's other clients get a turn after each chunk.
-const PIECE_BYTES_MAX: usize = 16 << 10;
+const CHUNK_BYTES_MAX: usize = 16 << 10;
 
 /// The number of chunks, from all clients, queued for the stream. Further data stays in the mailboxes.
-const PIECES_MAX: usize = 8;
+const CHUNKS_MAX: usize = 8;
 
 /// The placeholder address for a worker whose link has none.
-const NOWHERE: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
+const UNKNOWN_ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
 /// Separate, unlimited slots for workers' clients, which use no file descriptors.
-static PLACES: LazyLock<Arc<Places>> = LazyLock::new(|| Arc::new(Places::new(usize::MAX)));
+static SLOTS: LazyLock<Arc<ConnectionSlots>> = LazyLock::new(|| Arc::new(ConnectionSlots::new(usize::MAX)));
 
 impl Topics {
     /// Serves a worker's clients until its stream ends. The link has already authenticated the worker.
@@ -43,76 +43,76 @@ impl Topics {
         // Load the rules first, or the worker's first clients would be wrongly denied.
         rules::follow(&self.0).await;
         let Stream { sink, source } = stream;
-        let (pieces, to_say) = mpsc::channel(PIECES_MAX);
+        let (chunks, outgoing) = mpsc::channel(CHUNKS_MAX);
         let (add, added) = mpsc::channel(1);
-        let visitors = Visitors {
+        let clients = WorkerClients {
             worker: worker.clone(),
-            address: address.unwrap_or(NOWHERE),
+            address: address.unwrap_or(UNKNOWN_ADDRESS),
             inbox: self.0.clone(),
-            present: BTreeMap::new(),
+            connections: BTreeMap::new(),
             add,
         };
         // When one of these ends, all of the worker's connections end.
         tokio::select! {
             biased;
-            () = visitors.hear(source) => {}
-            () = say(sink, to_say) => {}
-            () = pass_all_on(added, pieces) => {}
+            () = clients.read_stream(source) => {}
+            () = write_stream(sink, outgoing) => {}
+            () = forward_all(added, chunks) => {}
         }
     }
 }
 
 /// The connected clients of one worker.
-struct Visitors {
+struct WorkerClients {
     worker: NodeId,
     address: SocketAddr,
     inbox: Inbox,
-    present: BTreeMap<u32, Visitor>,
+    connections: BTreeMap<u32, Inbound>,
     /// The channel for new connections whose output must be forwarded to the worker.
-    add: mpsc::Sender<Leaving>,
+    add: mpsc::Sender<Outbound>,
 }
 
 /// The inbound side of a worker client's connection.
-struct Visitor {
+struct Inbound {
     pipe: WriteHalf<DuplexStream>,
     /// The number of additional bytes that the client will accept.
-    room: Arc<Semaphore>,
+    credit: Arc<Semaphore>,
 }
 
 /// The outbound side of a worker client's connection.
-struct Leaving {
+struct Outbound {
     client: u32,
     pipe: ReadHalf<DuplexStream>,
-    room: Arc<Semaphore>,
+    credit: Arc<Semaphore>,
 }
 
-impl Visitors {
+impl WorkerClients {
     /// Dispatches the worker's frames to the clients' connections, until the stream ends or the worker
     /// violates the protocol.
-    async fn hear(mut self, mut source: Box<dyn FrameSource>) {
+    async fn read_stream(mut self, mut source: Box<dyn FrameSource>) {
         while let Ok(Some(frame)) = source.next().await {
-            let Ok(TopicsPiece { client, says }) = TopicsPiece::from_frame(&frame) else { return };
-            match says {
+            let Ok(TopicsPiece { client, says: content }) = TopicsPiece::from_frame(&frame) else { return };
+            match content {
                 TopicsSays::Bytes(bytes) => {
-                    if !self.present.contains_key(&client) && self.let_in(client).await.is_none() {
+                    if !self.connections.contains_key(&client) && self.open(client).await.is_none() {
                         return;
                     }
-                    if let Some(visitor) = self.present.get_mut(&client) {
+                    if let Some(inbound) = self.connections.get_mut(&client) {
                         // Writes to a closed connection are dropped. The client is notified of the close
                         // separately.
-                        let _ = visitor.pipe.write_all(&bytes).await;
+                        let _ = inbound.pipe.write_all(&bytes).await;
                     }
                 }
                 TopicsSays::End => {
-                    if let Some(mut visitor) = self.present.remove(&client) {
-                        let _ = visitor.pipe.shutdown().await;
+                    if let Some(mut inbound) = self.connections.remove(&client) {
+                        let _ = inbound.pipe.shutdown().await;
                     }
                 }
                 TopicsSays::Room(bytes) => {
-                    if let Some(visitor) = self.present.get(&client) {
+                    if let Some(inbound) = self.connections.get(&client) {
                         let more =
-                            (TOPICS_ROOM_BYTES as usize).saturating_sub(visitor.room.available_permits());
-                        visitor.room.add_permits(more.min(bytes as usize));
+                            (TOPICS_ROOM_BYTES as usize).saturating_sub(inbound.credit.available_permits());
+                        inbound.credit.add_permits(more.min(bytes as usize));
                     }
                 }
             }
@@ -121,24 +121,24 @@ impl Visitors {
 
     /// Opens a connection for a client. Returns `None` if the number is out of range or this node is
     /// stopping.
-    async fn let_in(&mut self, client: u32) -> Option<()> {
-        let proof = Proof::Worker(WorkerClient::new(self.worker.as_str(), client)?);
+    async fn open(&mut self, client: u32) -> Option<()> {
+        let auth = AuthMethod::Worker(WorkerClient::new(self.worker.as_str(), client)?);
         let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
         let (reader, writer) = tokio::io::split(ours);
-        let room = Arc::new(Semaphore::new(TOPICS_ROOM_BYTES as usize));
-        self.add.send(Leaving { client, pipe: reader, room: room.clone() }).await.ok()?;
-        self.present.insert(client, Visitor { pipe: writer, room });
-        let (inbox, places) = (self.inbox.clone(), PLACES.clone());
-        let (connection, place) = (inbox.next_connection(), places.introduce().await);
-        let entrance = Arc::new(Entrance { tls: None, web: None, proof, places, inbox });
-        let serving = entrance.serve(connection, Box::new(theirs), self.address, place);
-        self.inbox.parts().spawn.spawn_topics(Box::pin(serving));
+        let credit = Arc::new(Semaphore::new(TOPICS_ROOM_BYTES as usize));
+        self.add.send(Outbound { client, pipe: reader, credit: credit.clone() }).await.ok()?;
+        self.connections.insert(client, Inbound { pipe: writer, credit });
+        let (inbox, slots) = (self.inbox.clone(), SLOTS.clone());
+        let (connection, slot) = (inbox.next_connection(), slots.begin_handshake().await);
+        let acceptor = Arc::new(Acceptor { tls: None, web: None, auth, slots, inbox });
+        let serving = acceptor.serve(connection, Box::new(theirs), self.address, slot);
+        self.inbox.context().spawn.spawn_topics(Box::pin(serving));
         Some(())
     }
 }
 
 /// Forwards the output of all connections.
-async fn pass_all_on(mut added: mpsc::Receiver<Leaving>, pieces: mpsc::Sender<TopicsPiece>) {
+async fn forward_all(mut added: mpsc::Receiver<Outbound>, chunks: mpsc::Sender<TopicsPiece>) {
     let mut all = FuturesUnordered::new();
     loop {
         let next = async {
@@ -148,8 +148,8 @@ async fn pass_all_on(mut added: mpsc::Receiver<Leaving>, pieces: mpsc::Sender<To
         };
         tokio::select! {
             biased;
-            leaving = added.recv() => match leaving {
-                Some(leaving) => all.push(leaving.pass_on(pieces.clone())),
+            outbound = added.recv() => match outbound {
+                Some(outbound) => all.push(outbound.forward(chunks.clone())),
                 None => return,
             },
             () = next => {}
@@ -157,36 +157,36 @@ async fn pass_all_on(mut added: mpsc::Receiver<Leaving>, pieces: mpsc::Sender<To
     }
 }
 
-impl Leaving {
+impl Outbound {
     /// Forwards one connection's output within the client's credit, followed by an end marker.
-    async fn pass_on(mut self, pieces: mpsc::Sender<TopicsPiece>) {
+    async fn forward(mut self, chunks: mpsc::Sender<TopicsPiece>) {
         let client = self.client;
         while let Some(bytes) = self.next().await {
-            if pieces.send(TopicsPiece { client, says: TopicsSays::Bytes(bytes) }).await.is_err() {
+            if chunks.send(TopicsPiece { client, says: TopicsSays::Bytes(bytes) }).await.is_err() {
                 return;
             }
         }
         // If the stream is gone, the client already knows that the connection has ended.
-        let _ = pieces.send(TopicsPiece { client, says: TopicsSays::End }).await;
+        let _ = chunks.send(TopicsPiece { client, says: TopicsSays::End }).await;
     }
 
     async fn next(&mut self) -> Option<Bytes> {
         // The semaphore is never closed.
-        self.room.acquire().await.ok()?.forget();
-        let more = self.room.available_permits().min(PIECE_BYTES_MAX - 1);
+        self.credit.acquire().await.ok()?.forget();
+        let more = self.credit.available_permits().min(CHUNK_BYTES_MAX - 1);
         let mut bytes = BytesMut::new();
         let count = (&mut self.pipe).take(more as u64 + 1).read_buf(&mut bytes).await.ok()?;
         // Nothing else consumes credit, so these permits are still available.
-        self.room.forget_permits(count.saturating_sub(1));
+        self.credit.forget_permits(count.saturating_sub(1));
         (count > 0).then(|| bytes.freeze())
     }
 }
 
 /// Writes the queued chunks to the worker's stream.
-async fn say(mut sink: Box<dyn FrameSink>, mut pieces: mpsc::Receiver<TopicsPiece>) {
-    let mut next = Vec::with_capacity(PIECES_MAX);
-    while pieces.recv_many(&mut next, PIECES_MAX).await > 0 {
-        let frames: Vec<_> = next.drain(..).map(|piece| piece.to_frame()).collect();
+async fn write_stream(mut sink: Box<dyn FrameSink>, mut chunks: mpsc::Receiver<TopicsPiece>) {
+    let mut next = Vec::with_capacity(CHUNKS_MAX);
+    while chunks.recv_many(&mut next, CHUNKS_MAX).await > 0 {
+        let frames: Vec<_> = next.drain(..).map(|chunk| chunk.to_frame()).collect();
         if let Err(CarrierLost) = sink.send(&frames).await {
             return;
         }

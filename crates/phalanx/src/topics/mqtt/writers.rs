@@ -22,11 +22,11 @@ use tokio::time::{Duration, sleep, timeout};
 pub(super) type Writer = WriteHalf<Box<dyn ByteStream>>;
 
 /// How long a closing client may take to read its final packet.
-const GOODBYE: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a client may read nothing before it counts as lost. The OS reports progress only every 128 KiB or
 /// so, which can take over a minute on a slow network.
-const STUCK: Duration = Duration::from_secs(180);
+const STALL_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// The write halves of all MQTT connections.
 #[derive(Default)]
@@ -43,11 +43,11 @@ pub(super) struct Writers {
 
 /// The outcome of a write to a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::topics) enum Written {
+pub(in crate::topics) enum WriteOutcome {
     /// All data has been written.
-    Now,
+    Complete,
     /// The write is in progress. [`Writers::next`] reports its outcome.
-    Later,
+    Pending,
     /// The connection is lost.
     Lost,
 }
@@ -72,20 +72,20 @@ impl Writers {
     }
 
     /// Writes `bytes` to a connection. Only one write per connection may be in progress.
-    pub(super) fn write(&mut self, connection: ConnectionId, mut bytes: Bytes) -> Written {
-        let Some(writer) = self.free.get_mut(&connection) else { return Written::Lost };
+    pub(super) fn write(&mut self, connection: ConnectionId, mut bytes: Bytes) -> WriteOutcome {
+        let Some(writer) = self.free.get_mut(&connection) else { return WriteOutcome::Lost };
         // Try the write inline, which needs no wake-up if the socket accepts it all. Bypass tokio's
         // cooperative budget, which would report a ready socket as pending.
         let mut context = Context::from_waker(Waker::noop());
         match pin!(unconstrained(poll_fn(|cx| poll_all(writer, cx, &mut bytes)))).poll(&mut context) {
-            Poll::Ready(Ok(())) => return Written::Now,
+            Poll::Ready(Ok(())) => return WriteOutcome::Complete,
             Poll::Ready(Err(_)) => {
                 self.free.remove(&connection);
-                return Written::Lost;
+                return WriteOutcome::Lost;
             }
             Poll::Pending => {}
         }
-        let Some(mut writer) = self.free.remove(&connection) else { return Written::Lost };
+        let Some(mut writer) = self.free.remove(&connection) else { return WriteOutcome::Lost };
         let (abort, registration) = AbortHandle::new_pair();
         self.writing.insert(connection, abort);
         self.busy.push(Box::pin(async move {
@@ -93,40 +93,40 @@ impl Writers {
             let written = written.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
             (connection, written.map(|()| writer))
         }));
-        Written::Later
+        WriteOutcome::Pending
     }
 
     /// Closes a connection after sending its final packet. A write in progress gets [`CLOSE_TIMEOUT`] to
     /// finish first.
-    pub(super) fn close(&mut self, connection: ConnectionId, words: Bytes) {
+    pub(super) fn close(&mut self, connection: ConnectionId, final_packet: Bytes) {
         if let Some(writer) = self.free.remove(&connection) {
-            return self.say_goodbye(connection, writer, words);
+            return self.send_final_packet(connection, writer, final_packet);
         }
-        self.closing.insert(connection, words);
+        self.closing.insert(connection, final_packet);
         if let Some(writing) = self.writing.get(&connection).cloned() {
             self.busy.push(Box::pin(async move {
-                sleep(GOODBYE).await;
+                sleep(CLOSE_TIMEOUT).await;
                 writing.abort();
                 (connection, Err(io::ErrorKind::TimedOut.into()))
             }));
         }
     }
 
-    fn say_goodbye(&mut self, connection: ConnectionId, mut writer: Writer, words: Bytes) {
+    fn send_final_packet(&mut self, connection: ConnectionId, mut writer: Writer, final_packet: Bytes) {
         self.busy.push(Box::pin(async move {
-            let goodbye = async {
-                writer.write_all(&words).await?;
+            let closing = async {
+                writer.write_all(&final_packet).await?;
                 writer.shutdown().await
             };
             // The connection is closed even if the client does not read the packet.
-            let _ = timeout(GOODBYE, goodbye).await;
+            let _ = timeout(CLOSE_TIMEOUT, closing).await;
             (connection, Err(io::ErrorKind::NotConnected.into()))
         }));
     }
 
     /// Waits until a pending write completes or fails, and returns its connection. Waits forever if none is
     /// pending. Cancellation safe.
-    pub(super) async fn next(&mut self) -> (ConnectionId, Written) {
+    pub(super) async fn next(&mut self) -> (ConnectionId, WriteOutcome) {
         loop {
             let Some((connection, written)) = self.busy.next().await else {
                 return std::future::pending().await;
@@ -135,10 +135,10 @@ impl Writers {
             match (written, self.closing.remove(&connection)) {
                 (Ok(writer), None) => {
                     self.free.insert(connection, writer);
-                    return (connection, Written::Now);
+                    return (connection, WriteOutcome::Complete);
                 }
-                (Ok(writer), Some(words)) => self.say_goodbye(connection, writer, words),
-                (Err(_), _) => return (connection, Written::Lost),
+                (Ok(writer), Some(final_packet)) => self.send_final_packet(connection, writer, final_packet),
+                (Err(_), _) => return (connection, WriteOutcome::Lost),
             }
         }
     }
@@ -153,7 +153,7 @@ async fn write_slowly(writer: &mut Writer, mut bytes: Bytes) -> io::Result<()> {
             Poll::Pending if bytes.len() < left => Poll::Ready(Ok(false)),
             written => written.map_ok(|()| true),
         });
-        if timeout(STUCK, unconstrained(some)).await.map_err(|_| io::ErrorKind::TimedOut)?? {
+        if timeout(STALL_TIMEOUT, unconstrained(some)).await.map_err(|_| io::ErrorKind::TimedOut)?? {
             return Ok(());
         }
     }
@@ -179,85 +179,88 @@ mod tests {
 
     use super::*;
 
-    fn pair(room: usize) -> (Writer, tokio::io::DuplexStream) {
-        let (ours, theirs) = tokio::io::duplex(room);
+    fn pair(capacity: usize) -> (Writer, tokio::io::DuplexStream) {
+        let (ours, theirs) = tokio::io::duplex(capacity);
         let ours: Box<dyn ByteStream> = Box::new(ours);
         (tokio::io::split(ours).1, theirs)
     }
 
     #[tokio::test]
-    async fn a_client_that_does_not_read_holds_up_its_own_connection_only() {
+    async fn stalled_client_blocks_only_its_own_connection() {
         let mut writers = Writers::default();
         let (slow, quick) = (ConnectionId(1), ConnectionId(2));
         let (writer, mut reader) = pair(4);
         writers.add(slow, writer);
         let (writer, _other) = pair(100);
         writers.add(quick, writer);
-        assert_eq!(writers.write(slow, Bytes::from_static(b"123456")), Written::Later);
-        assert_eq!(writers.write(quick, Bytes::from_static(b"123456")), Written::Now);
+        assert_eq!(writers.write(slow, Bytes::from_static(b"123456")), WriteOutcome::Pending);
+        assert_eq!(writers.write(quick, Bytes::from_static(b"123456")), WriteOutcome::Complete);
         let mut read = [0; 6];
         let (next, _) = tokio::join!(writers.next(), reader.read_exact(&mut read));
-        assert_eq!((next, &read), ((slow, Written::Now), b"123456"));
+        assert_eq!((next, &read), ((slow, WriteOutcome::Complete), b"123456"));
         drop(reader);
-        assert_eq!(writers.write(slow, Bytes::from_static(b"7")), Written::Lost);
+        assert_eq!(writers.write(slow, Bytes::from_static(b"7")), WriteOutcome::Lost);
         assert_eq!(
             writers.write(slow, Bytes::from_static(b"7")),
-            Written::Lost,
+            WriteOutcome::Lost,
             "the connection must stay lost"
         );
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_a_client_that_reads_nothing_at_all_is_lost() {
+    async fn slow_client_is_lost_only_when_it_stops_reading() {
         let mut writers = Writers::default();
         let (writer, mut reader) = pair(1);
         writers.add(ConnectionId(1), writer);
-        assert_eq!(writers.write(ConnectionId(1), Bytes::from_static(b"slowly")), Written::Later);
+        assert_eq!(writers.write(ConnectionId(1), Bytes::from_static(b"slowly")), WriteOutcome::Pending);
         for letter in b"slow" {
-            assert!(timeout(STUCK - Duration::from_secs(1), writers.next()).await.is_err());
+            assert!(timeout(STALL_TIMEOUT - Duration::from_secs(1), writers.next()).await.is_err());
             assert_eq!(reader.read_u8().await.unwrap(), *letter);
         }
-        assert_eq!(writers.next().await, (ConnectionId(1), Written::Lost));
+        assert_eq!(writers.next().await, (ConnectionId(1), WriteOutcome::Lost));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_that_is_closed_and_does_not_read_has_a_moment() {
+    async fn closing_a_stalled_client_times_out() {
         let mut writers = Writers::default();
         let (writer, mut reader) = pair(1);
         writers.add(ConnectionId(1), writer);
-        assert_eq!(writers.write(ConnectionId(1), Bytes::from_static(b"more")), Written::Later);
+        assert_eq!(writers.write(ConnectionId(1), Bytes::from_static(b"more")), WriteOutcome::Pending);
         writers.close(ConnectionId(1), Bytes::from_static(b"bye"));
         let start = tokio::time::Instant::now();
         while !writers.is_idle() {
-            assert_eq!(writers.next().await, (ConnectionId(1), Written::Lost));
+            assert_eq!(writers.next().await, (ConnectionId(1), WriteOutcome::Lost));
         }
-        assert_eq!(start.elapsed(), GOODBYE);
+        assert_eq!(start.elapsed(), CLOSE_TIMEOUT);
         let mut read = Vec::new();
         reader.read_to_end(&mut read).await.unwrap();
         assert_eq!(read, b"m", "the socket must be closed");
     }
 
     #[tokio::test]
-    async fn the_budget_of_a_task_holds_up_no_write() {
+    async fn cooperative_budget_does_not_delay_writes() {
         let (mut writers, listener) = (Writers::default(), TcpListener::bind("127.0.0.1:0").await.unwrap());
         let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let _reader = listener.accept().await.unwrap();
         let stream: Box<dyn ByteStream> = Box::new(stream);
         writers.add(ConnectionId(1), tokio::io::split(stream).1);
         for _ in 0..1_000 {
-            assert_eq!(writers.write(ConnectionId(1), Bytes::from_static(b"1")), Written::Now);
+            assert_eq!(writers.write(ConnectionId(1), Bytes::from_static(b"1")), WriteOutcome::Complete);
         }
     }
 
     #[tokio::test]
-    async fn the_last_words_arrive_before_the_end() {
+    async fn final_packet_arrives_before_close() {
         let mut writers = Writers::default();
         let (writer, mut reader) = pair(4);
         writers.add(ConnectionId(1), writer);
-        assert_eq!(writers.write(ConnectionId(1), Bytes::from_static(b"before, ")), Written::Later);
+        assert_eq!(writers.write(ConnectionId(1), Bytes::from_static(b"before, ")), WriteOutcome::Pending);
         writers.close(ConnectionId(1), Bytes::from_static(b"bye"));
         let mut read = Vec::new();
         let (next, _) = tokio::join!(writers.next(), reader.read_to_end(&mut read));
-        assert_eq!((next, read.as_slice()), ((ConnectionId(1), Written::Lost), b"before, bye".as_slice()));
+        assert_eq!(
+            (next, read.as_slice()),
+            ((ConnectionId(1), WriteOutcome::Lost), b"before, bye".as_slice())
+        );
     }
 }

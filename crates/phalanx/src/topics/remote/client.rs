@@ -9,8 +9,8 @@ use phalanx_mqtt::{ClientEnd, ClientEndSettings, Reason};
 use phalanx_topics::{Filter, SubscriberId};
 use tokio::sync::oneshot;
 
-use super::homes::Homes;
-use super::line::Line;
+use super::sessions::SessionHosts;
+use super::stream::HostStream;
 use crate::topics::error::TopicSubscribeError;
 use crate::topics::queue::Queue;
 
@@ -24,18 +24,18 @@ const KEEP_ALIVE: u16 = 3_600;
 const RECEIVE_MAXIMUM: u16 = 32;
 
 /// The delay before reconnecting after the control node closes the connection.
-pub(super) const BACK_AFTER: Duration = Duration::from_secs(1);
+pub(super) const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
 /// The delay before reconnecting when the access rules no longer allow the client's subscription.
-const DENIED_FOR: Duration = Duration::from_secs(10);
+const DENIED_RECONNECT_DELAY: Duration = Duration::from_secs(10);
 
 /// The sender that receives the outcome of a subscription request.
-pub(super) type Subscribing = oneshot::Sender<Result<(), TopicSubscribeError>>;
+pub(super) type SubscribeReply = oneshot::Sender<Result<(), TopicSubscribeError>>;
 
 pub(super) struct Client {
     pub(super) end: ClientEnd,
     pub(super) stage: Stage,
-    pub(super) homes: Homes,
+    pub(super) sessions: SessionHosts,
     pub(super) subscriber: Option<Subscriber>,
     /// Whether the client is in the service's queue of clients that may have output.
     pub(super) is_ready: bool,
@@ -43,29 +43,29 @@ pub(super) struct Client {
     /// only it held.
     pub(super) is_cut_off: bool,
     /// The delay before reconnecting if the control node closes the current connection.
-    pub(super) back_after: Duration,
+    pub(super) reconnect_delay: Duration,
     /// The number of bytes received for which the control node has not been granted new credit.
-    taken: u32,
+    uncredited_bytes: u32,
 }
 
 /// The state of a client's connection to the control node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
     /// The client is disconnected, and may connect at the given time.
-    Away(Instant),
+    Disconnected(Instant),
     Connected,
     /// The connection is closing. The client can reconnect once the control node has closed its side too.
-    Ending,
+    Closing,
 }
 
 /// The service's state for an application's subscription.
 pub(super) struct Subscriber {
-    pub(super) who: SubscriberId,
+    pub(super) id: SubscriberId,
     pub(super) queue: Arc<Queue>,
     /// The reply channel and deadline, until the subscription is first confirmed.
-    pub(super) subscribing: Option<(Subscribing, Instant)>,
+    pub(super) subscribing: Option<(SubscribeReply, Instant)>,
     /// Whether the application has dropped the subscriber, so that the control node must discard its session.
-    pub(super) is_gone: bool,
+    pub(super) is_dropped: bool,
 }
 
 impl Client {
@@ -78,35 +78,35 @@ impl Client {
             keep_alive: KEEP_ALIVE,
             receive_maximum: RECEIVE_MAXIMUM,
         });
-        let (stage, homes) = (Stage::Away(now), Homes::default());
+        let (stage, sessions) = (Stage::Disconnected(now), SessionHosts::default());
         Self {
             end,
             stage,
-            homes,
+            sessions,
             subscriber,
             is_ready: false,
             is_cut_off: false,
-            back_after: BACK_AFTER,
-            taken: 0,
+            reconnect_delay: RECONNECT_DELAY,
+            uncredited_bytes: 0,
         }
     }
 
     /// Returns whether the application has dropped this client's subscriber.
-    pub(super) fn is_gone(&self) -> bool {
-        self.subscriber.as_ref().is_some_and(|subscriber| subscriber.is_gone)
+    pub(super) fn is_dropped(&self) -> bool {
+        self.subscriber.as_ref().is_some_and(|subscriber| subscriber.is_dropped)
     }
 
     /// Connects if the client is disconnected and its reconnect delay has passed.
     pub(super) fn connect(&mut self, now: Instant, host: &Boot) {
-        if !matches!(self.stage, Stage::Away(until) if until <= now) {
+        if !matches!(self.stage, Stage::Disconnected(until) if until <= now) {
             return;
         }
-        (self.stage, self.taken) = (Stage::Connected, 0);
-        if std::mem::take(&mut self.is_cut_off) && !self.homes.is_at(host) {
+        (self.stage, self.uncredited_bytes) = (Stage::Connected, 0);
+        if std::mem::take(&mut self.is_cut_off) && !self.sessions.is_at(host) {
             self.end.doubt();
         }
-        self.end.connect(now, self.is_gone() || self.homes.begins_anew(host));
-        if self.is_gone() {
+        self.end.connect(now, self.is_dropped() || self.sessions.needs_clean_start(host));
+        if self.is_dropped() {
             self.end.leave(false);
         }
     }
@@ -114,7 +114,7 @@ impl Client {
     /// Marks the connection as lost. The client may reconnect at `until`.
     pub(super) fn lost(&mut self, until: Instant) {
         self.end.lost();
-        self.stage = Stage::Away(until);
+        self.stage = Stage::Disconnected(until);
     }
 
     /// Handles the control node's rejection of the filter. A new subscription fails with an error. An
@@ -126,11 +126,11 @@ impl Client {
         if subscriber.subscribing.is_none() {
             tracing::warn!(%filter, ?reason, "the control node rejected the filter of an existing subscriber, which now receives no \
                  messages; will retry");
-            self.back_after = DENIED_FOR;
+            self.reconnect_delay = DENIED_RECONNECT_DELAY;
             self.end.leave(true);
             return;
         }
-        subscriber.answer(Err(match reason {
+        subscriber.reply(Err(match reason {
             Reason::NOT_AUTHORIZED => TopicSubscribeError::Denied { filter },
             Reason::QUOTA_EXCEEDED => {
                 let reason = format!(
@@ -154,47 +154,51 @@ impl Client {
         if let Some(subscriber) = &mut self.subscriber {
             subscribing = subscriber.subscribing.as_ref().map(|(_, until)| *until);
             if subscribing.is_some_and(|until| until <= now) {
-                subscriber.answer(Err(TopicSubscribeError::NoHost));
+                subscriber.reply(Err(TopicSubscribeError::NoHost));
                 subscribing = None;
             }
         }
-        let away = if let Stage::Away(until) = self.stage { Some(until) } else { None };
+        let reconnect_at = if let Stage::Disconnected(until) = self.stage { Some(until) } else { None };
         // A client whose reconnect time has passed is waiting for a stream, not a timer.
-        [self.end.poll_timeout(), subscribing, away.filter(|until| *until > now)].into_iter().flatten().min()
+        [self.end.poll_timeout(), subscribing, reconnect_at.filter(|until| *until > now)]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Accounts for received bytes, and grants new credit if it is due.
-    pub(super) fn took(&mut self, number: u32, bytes: usize, line: &mut Line) {
-        self.taken = self.taken.saturating_add(u32::try_from(bytes).unwrap_or(u32::MAX));
-        self.grant_room(number, line);
+    pub(super) fn handle_received(&mut self, number: u32, bytes: usize, stream: &mut HostStream) {
+        self.uncredited_bytes =
+            self.uncredited_bytes.saturating_add(u32::try_from(bytes).unwrap_or(u32::MAX));
+        self.grant_credit(number, stream);
     }
 
     /// Grants the control node new credit. If the application reads too slowly, this is deferred until it has
     /// emptied its queue.
-    pub(super) fn grant_room(&mut self, number: u32, line: &mut Line) {
-        if self.taken < TOPICS_ROOM_BYTES / 2 || self.stage != Stage::Connected {
+    pub(super) fn grant_credit(&mut self, number: u32, stream: &mut HostStream) {
+        if self.uncredited_bytes < TOPICS_ROOM_BYTES / 2 || self.stage != Stage::Connected {
             return;
         }
         match self.subscriber.as_ref().map(|subscriber| &subscriber.queue) {
             // A dropped subscriber always gets credit, so that its connection can close.
-            Some(queue) if !queue.has_room() && !self.is_gone() => queue.set_more(true),
-            _ => line.say(number, TopicsSays::Room(std::mem::take(&mut self.taken))),
+            Some(queue) if !queue.has_capacity() && !self.is_dropped() => queue.set_more(true),
+            _ => stream.send(number, TopicsSays::Room(std::mem::take(&mut self.uncredited_bytes))),
         }
     }
 }
 
 impl Subscriber {
     /// Sends the outcome of the subscription to the application, unless it was already sent.
-    pub(super) fn answer(&mut self, answer: Result<(), TopicSubscribeError>) {
+    pub(super) fn reply(&mut self, reply: Result<(), TopicSubscribeError>) {
         if let Some((subscribing, _)) = self.subscribing.take() {
             // The application may have stopped waiting.
-            let _ = subscribing.send(answer);
+            let _ = subscribing.send(reply);
         }
     }
 }
 
 impl Drop for Subscriber {
     fn drop(&mut self) {
-        self.queue.end();
+        self.queue.close();
     }
 }

@@ -11,8 +11,8 @@ use phalanx_transport::Link;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::Parts;
-use super::line::{Heard, Line};
+use super::WorkerContext;
+use super::stream::{HostStream, StreamEvent};
 use crate::link::links::SharedLinks;
 use crate::runtime::timer::until;
 
@@ -20,7 +20,7 @@ use crate::runtime::timer::until;
 const WIRE_MIN: u16 = 4;
 
 /// The delay before retrying to open the stream.
-const AGAIN_AFTER: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 pub(super) struct Host {
     links: SharedLinks,
@@ -28,24 +28,24 @@ pub(super) struct Host {
     state: State,
     /// Whether the state must be checked against the worker's current host again.
     has_changed: bool,
-    again_at: Option<Instant>,
+    retry_at: Option<Instant>,
 }
 
 enum State {
     None,
-    Opening(BoxFuture<'static, Result<Line, CarrierLost>>),
-    Open(Line),
+    Opening(BoxFuture<'static, Result<HostStream, CarrierLost>>),
+    Open(HostStream),
     /// The worker has a new host, but the stream to the former one is still in use.
-    Former(Line),
+    Former(HostStream),
     /// The host's version does not support topics on workers.
     Unsupported(Link),
 }
 
 /// An event on the connection to the worker's host.
-pub(super) enum Met {
+pub(super) enum HostEvent {
     /// The stream is open, so clients can connect.
     Open,
-    Piece(TopicsPiece),
+    Chunk(TopicsPiece),
     /// A write has finished, so the stream can accept more data.
     Written,
     /// The stream is lost, and with it all client connections.
@@ -56,14 +56,14 @@ pub(super) enum Met {
 }
 
 impl Host {
-    pub(super) fn new(parts: &Parts) -> Self {
-        let (links, view) = (parts.links.clone(), parts.view.clone());
-        Self { links, view, state: State::None, has_changed: true, again_at: None }
+    pub(super) fn new(context: &WorkerContext) -> Self {
+        let (links, view) = (context.links.clone(), context.view.clone());
+        Self { links, view, state: State::None, has_changed: true, retry_at: None }
     }
 
-    pub(super) fn line(&mut self) -> Option<&mut Line> {
+    pub(super) fn stream(&mut self) -> Option<&mut HostStream> {
         match &mut self.state {
-            State::Open(line) | State::Former(line) => Some(line),
+            State::Open(stream) | State::Former(stream) => Some(stream),
             _ => None,
         }
     }
@@ -77,21 +77,21 @@ impl Host {
     }
 
     /// Detaches and returns the stream, so that a new one is opened to the current host.
-    pub(super) fn leave(&mut self) -> Option<Line> {
+    pub(super) fn leave(&mut self) -> Option<HostStream> {
         self.has_changed = true;
         match std::mem::replace(&mut self.state, State::None) {
-            State::Open(line) | State::Former(line) => Some(line),
+            State::Open(stream) | State::Former(stream) => Some(stream),
             _ => None,
         }
     }
 
     /// Waits for the next event. Cancellation safe.
-    pub(super) async fn next(&mut self) -> Met {
+    pub(super) async fn next(&mut self) -> HostEvent {
         loop {
             if std::mem::take(&mut self.has_changed)
-                && let Some(met) = self.look()
+                && let Some(event) = self.reconcile()
             {
-                return met;
+                return event;
             }
             tokio::select! {
                 biased;
@@ -100,64 +100,64 @@ impl Host {
                     // The worker is stopping, which will cancel this task.
                     Err(_) => pending().await,
                 },
-                met = self.state.next() => {
+                event = self.state.next() => {
                     if let State::None = self.state {
-                        self.again_at = Some(Instant::now() + AGAIN_AFTER);
+                        self.retry_at = Some(Instant::now() + RETRY_DELAY);
                     }
-                    if let Some(met) = met {
-                        return met;
+                    if let Some(event) = event {
+                        return event;
                     }
                 }
-                () = until(self.again_at) => (self.again_at, self.has_changed) = (None, true),
+                () = until(self.retry_at) => (self.retry_at, self.has_changed) = (None, true),
             }
         }
     }
 
     /// Reconciles the stream with the worker's current host. While the worker has no host, the existing
     /// stream is kept.
-    fn look(&mut self) -> Option<Met> {
+    fn reconcile(&mut self) -> Option<HostEvent> {
         let owner = self.view.borrow_and_update().owner.clone()?;
         self.state = match std::mem::replace(&mut self.state, State::None) {
-            State::Open(line) if line.host().node != owner => {
-                self.state = State::Former(line);
-                return Some(Met::Moved);
+            State::Open(stream) if stream.host().node != owner => {
+                self.state = State::Former(stream);
+                return Some(HostEvent::Moved);
             }
             State::Unsupported(link) if link.peer().boot.node != owner || link.is_closed() => State::None,
             state => state,
         };
-        if !matches!(self.state, State::None) || self.again_at.is_some() {
+        if !matches!(self.state, State::None) || self.retry_at.is_some() {
             return None;
         }
         let link = self.links.lock().iter().find(|link| link.peer().boot.node == owner).cloned();
         let Some(link) = link else {
-            self.again_at = Some(Instant::now() + AGAIN_AFTER);
+            self.retry_at = Some(Instant::now() + RETRY_DELAY);
             return None;
         };
         if link.wire() < WIRE_MIN {
             self.state = State::Unsupported(link);
-            return Some(Met::Unsupported);
+            return Some(HostEvent::Unsupported);
         }
-        self.state = State::Opening(Box::pin(Line::open(link)));
+        self.state = State::Opening(Box::pin(HostStream::open(link)));
         None
     }
 }
 
 impl State {
     /// Waits for the stream's next event. Returns `None` if the stream failed to open. Cancellation safe.
-    async fn next(&mut self) -> Option<Met> {
-        let (state, met) = match self {
+    async fn next(&mut self) -> Option<HostEvent> {
+        let (state, event) = match self {
             Self::None | Self::Unsupported(_) => return pending().await,
             Self::Opening(opening) => match opening.await {
-                Ok(line) => (Self::Open(line), Some(Met::Open)),
+                Ok(stream) => (Self::Open(stream), Some(HostEvent::Open)),
                 Err(CarrierLost) => (Self::None, None),
             },
-            Self::Open(line) | Self::Former(line) => match line.next().await {
-                Heard::Piece(piece) => return Some(Met::Piece(piece)),
-                Heard::Written => return Some(Met::Written),
-                Heard::Lost => (Self::None, Some(Met::Lost)),
+            Self::Open(stream) | Self::Former(stream) => match stream.next().await {
+                StreamEvent::Chunk(chunk) => return Some(HostEvent::Chunk(chunk)),
+                StreamEvent::Written => return Some(HostEvent::Written),
+                StreamEvent::Lost => (Self::None, Some(HostEvent::Lost)),
             },
         };
         *self = state;
-        met
+        event
     }
 }

@@ -5,21 +5,21 @@ use std::sync::Arc;
 use phalanx_topics::{Filter, Message, SubscriberId};
 use tokio::sync::oneshot;
 
-use super::client::Subscribing;
-use super::publishes::Publish;
+use super::client::SubscribeReply;
+use super::publishes::PendingPublish;
 use crate::topics::queue::Queue;
 
 pub(super) enum Input {
     Subscribe {
-        who: SubscriberId,
+        id: SubscriberId,
         filter: Filter,
         queue: Arc<Queue>,
-        done: Subscribing,
+        done: SubscribeReply,
     },
     /// A subscriber has emptied its queue.
     CatchUp(SubscriberId),
     Unsubscribe(SubscriberId),
-    Publish(Message, Publish),
+    Publish(Message, PendingPublish),
     /// Stops the service, and makes the control node discard the worker's sessions.
     End(oneshot::Sender<()>),
 }

@@ -7,12 +7,12 @@
 //! confirmation.
 
 mod client;
-mod homes;
 mod host;
 mod input;
-mod line;
 mod publishes;
 mod service;
+mod sessions;
+mod stream;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -25,21 +25,21 @@ use tokio::sync::{Semaphore, SetOnce, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use self::input::Input;
-use self::publishes::Publish;
+use self::publishes::PendingPublish;
 use self::service::Service;
 use super::error::{TopicPublishError, TopicSubscribeError};
 use super::inbox::Stopped;
-use super::publishing::PublishMessage;
+use super::publish::PublishMessage;
 use super::queue::Queue;
+use super::route::Route;
 use super::subscriber::TopicSubscriber;
 use super::topic::Topic;
-use super::way::Way;
 use crate::link::links::SharedLinks;
 use crate::runtime::spawn::NodeSpawn;
 
 /// How long applications wait for a control node. It is longer than a worker needs to fail over when its host
 /// is killed.
-const PATIENCE: Duration = Duration::from_secs(30);
+const HOST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The maximum total size of a worker's unconfirmed messages. Publishers wait when it is reached.
 const UNCONFIRMED_BYTES_MAX: usize = 16 << 20;
@@ -54,17 +54,17 @@ const INBOX_MAX: usize = 1_024;
 /// its own topics, `workers/NAME/#`, and to those that access rules allow. See
 /// [`Who::Worker`](crate::Who::Worker).
 #[derive(Clone)]
-pub struct WorkerTopics(Way);
+pub struct WorkerTopics(Route);
 
 impl WorkerTopics {
     pub(crate) fn new(remote: Remote) -> Self {
-        Self(Way::Remote(remote))
+        Self(Route::Remote(remote))
     }
 
     /// Stops the service and makes the control node discard the worker's sessions. Later calls fail with
     /// `Stopped`.
     pub(crate) async fn end(&self) {
-        if let Way::Remote(remote) = &self.0
+        if let Route::Remote(remote) = &self.0
             && let Some(service) = remote.0.service.get()
         {
             let (ended, is_ended) = oneshot::channel();
@@ -129,7 +129,7 @@ impl WorkerTopics {
 
 /// The worker's components that its topics service uses.
 #[derive(Clone)]
-pub(crate) struct Parts {
+pub(crate) struct WorkerContext {
     pub(crate) me: NodeId,
     pub(crate) links: SharedLinks,
     /// The worker's state, which names the control node that hosts it.
@@ -143,41 +143,41 @@ pub(crate) struct Remote(Arc<Shared>);
 
 struct Shared {
     /// Set when the worker starts. Applications can hold a handle before that.
-    parts: SetOnce<Parts>,
+    context: SetOnce<WorkerContext>,
     service: OnceLock<mpsc::Sender<Input>>,
     subscribers: AtomicU64,
-    room: Arc<Semaphore>,
+    capacity: Arc<Semaphore>,
 }
 
 impl Remote {
     /// Creates the handle for a worker that has not started yet.
     pub(crate) fn new() -> Self {
         Self(Arc::new(Shared {
-            parts: SetOnce::new(),
+            context: SetOnce::new(),
             service: OnceLock::new(),
             subscribers: AtomicU64::new(0),
-            room: Arc::new(Semaphore::new(UNCONFIRMED_BYTES_MAX)),
+            capacity: Arc::new(Semaphore::new(UNCONFIRMED_BYTES_MAX)),
         }))
     }
 
     /// Supplies the worker's components once it has started.
-    pub(crate) fn start(&self, parts: Parts) {
+    pub(crate) fn start(&self, context: WorkerContext) {
         // This is called only once.
-        let _ = self.0.parts.set(parts);
+        let _ = self.0.context.set(context);
     }
 
     /// Waits until the worker has started, and returns the service's inbox, starting the service if needed.
     async fn service(&self) -> &mpsc::Sender<Input> {
-        let parts = self.0.parts.wait().await;
+        let context = self.0.context.wait().await;
         self.0.service.get_or_init(|| {
             let (sender, input) = mpsc::channel(INBOX_MAX);
-            let own = parts.clone();
-            parts.spawn.spawn(Box::pin(async move { Service::new(own, input).run().await }));
+            let own = context.clone();
+            context.spawn.spawn(Box::pin(async move { Service::new(own, input).run().await }));
             sender
         })
     }
 
-    async fn tell(&self, input: Input) -> Result<(), Stopped> {
+    async fn send(&self, input: Input) -> Result<(), Stopped> {
         self.service().await.send(input).await.map_err(|_| Stopped)
     }
 
@@ -187,33 +187,33 @@ impl Remote {
 
     pub(super) async fn subscribe(
         &self,
-        who: SubscriberId,
+        id: SubscriberId,
         filter: Filter,
         queue: Arc<Queue>,
     ) -> Result<(), TopicSubscribeError> {
         let (done, is_done) = oneshot::channel();
-        let told = timeout(PATIENCE, self.tell(Input::Subscribe { who, filter, queue, done }));
-        told.await.map_err(|_| TopicSubscribeError::NoHost)??;
+        let sent = timeout(HOST_TIMEOUT, self.send(Input::Subscribe { id, filter, queue, done }));
+        sent.await.map_err(|_| TopicSubscribeError::NoHost)??;
         is_done.await.map_err(|_| Stopped)?
     }
 
     pub(super) async fn publish(&self, message: Message) -> Result<(), TopicPublishError> {
-        let (until, bytes) = (Instant::now() + PATIENCE, message.bytes());
-        let room = self.0.room.clone().acquire_many_owned(u32::try_from(bytes).unwrap_or(u32::MAX));
-        let room = timeout_at(until, room).await.map_err(|_| TopicPublishError::NotSent)?;
-        let _room = room.map_err(|_| Stopped)?;
+        let (until, bytes) = (Instant::now() + HOST_TIMEOUT, message.bytes());
+        let permit = self.0.capacity.clone().acquire_many_owned(u32::try_from(bytes).unwrap_or(u32::MAX));
+        let permit = timeout_at(until, permit).await.map_err(|_| TopicPublishError::NotSent)?;
+        let _permit = permit.map_err(|_| Stopped)?;
         let (done, is_done) = oneshot::channel();
         let (done, is_done) =
             if message.qos == Qos::AtMostOnce { (None, None) } else { (Some(done), Some(is_done)) };
-        let publish = Publish {
+        let publish = PendingPublish {
             topic: message.topic.clone(),
             bytes: message.size(),
             done,
             until: until.into_std(),
-            _room,
+            _permit,
         };
-        let told = timeout_at(until, self.tell(Input::Publish(message, publish)));
-        told.await.map_err(|_| TopicPublishError::NotSent)??;
+        let sent = timeout_at(until, self.send(Input::Publish(message, publish)));
+        sent.await.map_err(|_| TopicPublishError::NotSent)??;
         match is_done {
             Some(is_done) => is_done.await.map_err(|_| Stopped)?,
             None => Ok(()),
@@ -221,20 +221,20 @@ impl Remote {
     }
 
     /// Requests more messages for a subscriber that has emptied its queue. Cancellation safe.
-    pub(super) async fn catch_up(&self, who: SubscriberId, queue: &Queue) -> Result<(), Stopped> {
-        let asks = self.service().await.reserve().await.map_err(|_| Stopped)?;
+    pub(super) async fn catch_up(&self, id: SubscriberId, queue: &Queue) -> Result<(), Stopped> {
+        let permit = self.service().await.reserve().await.map_err(|_| Stopped)?;
         queue.set_more(false);
-        asks.send(Input::CatchUp(who));
+        permit.send(Input::CatchUp(id));
         Ok(())
     }
 
     /// Unsubscribes without waiting. If the inbox is full, a background task sends the request.
-    pub(super) fn unsubscribe(&self, who: SubscriberId) {
-        let (Some(sender), Some(parts)) = (self.0.service.get(), self.0.parts.get()) else { return };
-        if let Err(mpsc::error::TrySendError::Full(input)) = sender.try_send(Input::Unsubscribe(who)) {
+    pub(super) fn unsubscribe(&self, id: SubscriberId) {
+        let (Some(sender), Some(context)) = (self.0.service.get(), self.0.context.get()) else { return };
+        if let Err(mpsc::error::TrySendError::Full(input)) = sender.try_send(Input::Unsubscribe(id)) {
             let sender = sender.clone();
             // The request is irrelevant if the service has stopped.
-            parts.spawn.spawn(Box::pin(async move { drop(sender.send(input).await) }));
+            context.spawn.spawn(Box::pin(async move { drop(sender.send(input).await) }));
         }
     }
 }

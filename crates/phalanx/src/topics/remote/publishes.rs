@@ -12,26 +12,26 @@ use crate::topics::error::TopicPublishError;
 use crate::topics::input::Done;
 
 /// A published message whose outcome is not known yet.
-pub(super) struct Publish {
+pub(super) struct PendingPublish {
     pub(super) topic: TopicName,
     pub(super) bytes: usize,
     /// The publisher's reply channel, or `None` if it does not want the outcome.
     pub(super) done: Option<Done>,
     pub(super) until: Instant,
     /// The message's share of the worker's limit on unconfirmed bytes.
-    pub(super) _room: OwnedSemaphorePermit,
+    pub(super) _permit: OwnedSemaphorePermit,
 }
 
 /// All unconfirmed messages, oldest first.
 #[derive(Default)]
 pub(super) struct Publishes {
-    waiting: BTreeMap<u64, Publish>,
+    waiting: BTreeMap<u64, PendingPublish>,
     last: u64,
 }
 
 impl Publishes {
     /// Adds a message and returns its sequence number.
-    pub(super) fn add(&mut self, publish: Publish) -> u64 {
+    pub(super) fn add(&mut self, publish: PendingPublish) -> u64 {
         self.last += 1;
         self.waiting.insert(self.last, publish);
         self.last
@@ -53,12 +53,12 @@ impl Publishes {
     }
 
     /// Completes a message with the control node's response.
-    pub(super) fn answered(&mut self, number: u64, answer: Result<(), Reason>) {
-        self.end(number, |publish| answer.map_err(|reason| error(publish, reason)));
+    pub(super) fn handle_response(&mut self, number: u64, response: Result<(), Reason>) {
+        self.end(number, |publish| response.map_err(|reason| error(publish, reason)));
     }
 
     /// Fails a message, reporting to its publisher that it was not sent or that its outcome is unknown.
-    pub(super) fn given_up(&mut self, number: u64, how: GivenUp, unsupported: Option<&NodeId>) {
+    pub(super) fn abandon(&mut self, number: u64, how: GivenUp, unsupported: Option<&NodeId>) {
         self.end(number, |_| match (how, unsupported) {
             (GivenUp::Unsent, Some(host)) => Err(TopicPublishError::NotSupported { host: host.clone() }),
             (GivenUp::Unsent, None) => Err(TopicPublishError::NotSent),
@@ -66,7 +66,7 @@ impl Publishes {
         });
     }
 
-    fn end(&mut self, number: u64, result: impl FnOnce(&Publish) -> Result<(), TopicPublishError>) {
+    fn end(&mut self, number: u64, result: impl FnOnce(&PendingPublish) -> Result<(), TopicPublishError>) {
         let Some(mut publish) = self.waiting.remove(&number) else { return };
         if let Some(done) = publish.done.take() {
             // The publisher may have stopped waiting.
@@ -76,7 +76,7 @@ impl Publishes {
 }
 
 /// Converts the control node's MQTT reason code to an error.
-fn error(publish: &Publish, reason: Reason) -> TopicPublishError {
+fn error(publish: &PendingPublish, reason: Reason) -> TopicPublishError {
     let refused = |reason: &str| TopicPublishError::Refused { reason: reason.to_owned() };
     match reason {
         Reason::NOT_AUTHORIZED => TopicPublishError::Denied { topic: publish.topic.clone() },

@@ -11,27 +11,27 @@ use phalanx_mqtt::{ClientEvent, GivenUp, WorkerClient};
 use phalanx_topics::{Filter, SubscriberId};
 use tokio::sync::{mpsc, oneshot};
 
-use super::client::{BACK_AFTER, Client, Stage, Subscriber};
-use super::host::{Host, Met};
+use super::client::{Client, RECONNECT_DELAY, Stage, Subscriber};
+use super::host::{Host, HostEvent};
 use super::input::Input;
-use super::line::Line;
 use super::publishes::Publishes;
-use super::{PATIENCE, Parts};
+use super::stream::HostStream;
+use super::{HOST_TIMEOUT, WorkerContext};
 use crate::runtime::timer::Alarm;
 use crate::topics::error::TopicSubscribeError;
-use crate::topics::queue::Waiting;
+use crate::topics::queue::QueuedMessage;
 
 /// The maximum number of application requests handled before the control node's stream is polled again.
 const BURST_MAX: usize = 32;
 
 /// How long the worker's former host may take to confirm in-flight messages.
-const LEFT_WITHIN: Duration = Duration::from_secs(2);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The number of the publishing client. All other clients are subscribers.
 const PUBLISHER: u32 = 0;
 
 pub(super) struct Service {
-    parts: Parts,
+    context: WorkerContext,
     host: Host,
     input: mpsc::Receiver<Input>,
     clients: BTreeMap<u32, Client>,
@@ -45,7 +45,7 @@ pub(super) struct Service {
     /// The next timer deadline.
     due: Option<Instant>,
     /// The sender to notify when the service has stopped, once a stop is requested.
-    ending: Option<oneshot::Sender<()>>,
+    stop_reply: Option<oneshot::Sender<()>>,
 }
 
 fn now() -> Instant {
@@ -53,10 +53,10 @@ fn now() -> Instant {
 }
 
 impl Service {
-    pub(super) fn new(parts: Parts, input: mpsc::Receiver<Input>) -> Self {
+    pub(super) fn new(context: WorkerContext, input: mpsc::Receiver<Input>) -> Self {
         Self {
-            host: Host::new(&parts),
-            parts,
+            host: Host::new(&context),
+            context,
             input,
             clients: BTreeMap::new(),
             numbers: BTreeMap::new(),
@@ -64,7 +64,7 @@ impl Service {
             publishes: Publishes::default(),
             leaving_until: None,
             due: None,
-            ending: None,
+            stop_reply: None,
         }
     }
 
@@ -72,27 +72,27 @@ impl Service {
     pub(super) async fn run(mut self) {
         let mut alarm = Alarm::new();
         loop {
-            self.look_at_clock(now());
-            self.speak(now());
+            self.handle_timeout(now());
+            self.flush(now());
             tokio::select! {
                 biased;
-                met = self.host.next() => self.handle_host(now(), met),
+                event = self.host.next() => self.handle_host(now(), event),
                 input = self.input.recv() => match input {
                     Some(input) => self.handle(now(), input),
                     None => return,
                 },
-                () = alarm.rings(self.due.map(Into::into)) => {}
+                () = alarm.wait(self.due.map(Into::into)) => {}
             }
             for _ in 0..BURST_MAX {
                 let Ok(input) = self.input.try_recv() else { break };
                 self.handle(now(), input);
             }
-            if let Some(ending) = self.ending.take() {
-                if let Some(line) = self.say_goodbye(now(), false) {
-                    line.finish().await;
+            if let Some(stop_reply) = self.stop_reply.take() {
+                if let Some(stream) = self.disconnect_all(now(), false) {
+                    stream.finish().await;
                 }
                 // The worker may have timed out waiting.
-                let _ = ending.send(());
+                let _ = stop_reply.send(());
                 return;
             }
         }
@@ -100,20 +100,20 @@ impl Service {
 
     fn handle(&mut self, now: Instant, input: Input) {
         match input {
-            Input::Subscribe { who, filter, queue, done } => {
-                let subscribing = Some((done, now + PATIENCE));
-                let subscriber = Subscriber { who, queue, subscribing, is_gone: false };
+            Input::Subscribe { id, filter, queue, done } => {
+                let subscribing = Some((done, now + HOST_TIMEOUT));
+                let subscriber = Subscriber { id, queue, subscribing, is_dropped: false };
                 self.subscribe(now, filter, subscriber);
             }
-            Input::CatchUp(who) => {
-                if let Some(number) = self.numbers.get(&who)
-                    && let (Some(client), Some(line)) = (self.clients.get_mut(number), self.host.line())
+            Input::CatchUp(id) => {
+                if let Some(number) = self.numbers.get(&id)
+                    && let (Some(client), Some(stream)) = (self.clients.get_mut(number), self.host.stream())
                 {
-                    client.grant_room(*number, line);
+                    client.grant_credit(*number, stream);
                 }
             }
-            Input::Unsubscribe(who) => {
-                if let Some(number) = self.numbers.remove(&who) {
+            Input::Unsubscribe(id) => {
+                if let Some(number) = self.numbers.remove(&id) {
                     self.unsubscribe(number);
                 }
             }
@@ -121,7 +121,7 @@ impl Service {
                 self.wake_at(publish.until);
                 let number = self.publishes.add(publish);
                 if let Some(host) = self.host.unsupported() {
-                    return self.publishes.given_up(number, GivenUp::Unsent, Some(host));
+                    return self.publishes.abandon(number, GivenUp::Unsent, Some(host));
                 }
                 if !self.clients.contains_key(&PUBLISHER) {
                     self.add(now, PUBLISHER, None);
@@ -131,26 +131,26 @@ impl Service {
                 }
                 self.wake(PUBLISHER);
             }
-            Input::End(ended) => self.ending = Some(ended),
+            Input::End(ended) => self.stop_reply = Some(ended),
         }
     }
 
     fn subscribe(&mut self, now: Instant, filter: Filter, mut subscriber: Subscriber) {
         let free = (PUBLISHER + 1..).find(|number| !self.clients.contains_key(number)).unwrap_or(u32::MAX);
         if let Some(host) = self.host.unsupported() {
-            return subscriber.answer(Err(TopicSubscribeError::NotSupported { host: host.clone() }));
+            return subscriber.reply(Err(TopicSubscribeError::NotSupported { host: host.clone() }));
         }
         if free as usize >= WorkerClient::COUNT_MAX {
             let reason = format!("a worker can have at most {} subscribers", WorkerClient::COUNT_MAX - 1);
-            return subscriber.answer(Err(TopicSubscribeError::Refused { reason }));
+            return subscriber.reply(Err(TopicSubscribeError::Refused { reason }));
         }
-        self.wake_at(now + PATIENCE);
-        self.numbers.insert(subscriber.who, free);
+        self.wake_at(now + HOST_TIMEOUT);
+        self.numbers.insert(subscriber.id, free);
         self.add(now, free, Some((filter, subscriber)));
     }
 
     fn add(&mut self, now: Instant, number: u32, wanted: Option<(Filter, Subscriber)>) {
-        let Some(id) = WorkerClient::new(self.parts.me.as_str(), number) else { return };
+        let Some(id) = WorkerClient::new(self.context.me.as_str(), number) else { return };
         self.clients.insert(number, Client::new(now, id.id(), wanted));
         self.connect(now, number);
     }
@@ -158,9 +158,9 @@ impl Service {
     /// Connects a client if it is disconnected and the stream is open.
     fn connect(&mut self, now: Instant, number: u32) {
         if self.leaving_until.is_none()
-            && let (Some(client), Some(line)) = (self.clients.get_mut(&number), self.host.line())
+            && let (Some(client), Some(stream)) = (self.clients.get_mut(&number), self.host.stream())
         {
-            client.connect(now, line.host());
+            client.connect(now, stream.host());
             let due = client.end.poll_timeout();
             due.into_iter().for_each(|at| self.wake_at(at));
             self.wake(number);
@@ -171,16 +171,18 @@ impl Service {
     fn unsubscribe(&mut self, number: u32) {
         let Some(client) = self.clients.get_mut(&number) else { return };
         if let Some(subscriber) = &mut client.subscriber {
-            subscriber.is_gone = true;
+            subscriber.is_dropped = true;
         }
         match client.stage {
             // No control node has a session for this client.
-            Stage::Away(_) if client.homes.is_nowhere() => drop(self.clients.remove(&number)),
-            Stage::Away(_) | Stage::Ending => {}
+            Stage::Disconnected(_) if client.sessions.was_never_connected() => {
+                drop(self.clients.remove(&number))
+            }
+            Stage::Disconnected(_) | Stage::Closing => {}
             Stage::Connected => {
                 client.end.leave(false);
-                if let Some(line) = self.host.line() {
-                    client.grant_room(number, line);
+                if let Some(stream) = self.host.stream() {
+                    client.grant_credit(number, stream);
                 }
                 self.wake(number);
             }
@@ -200,25 +202,25 @@ impl Service {
     }
 
     /// Sends the output of ready clients in turn, while the stream has capacity.
-    fn speak(&mut self, now: Instant) {
-        while self.host.line().is_some_and(|line| line.has_room())
+    fn flush(&mut self, now: Instant) {
+        while self.host.stream().is_some_and(|stream| stream.has_capacity())
             && let Some(number) = self.ready.pop_front()
         {
-            self.speak_for(now, number);
+            self.flush_client(now, number);
         }
-        let is_at_rest = self.clients.get(&PUBLISHER).is_none_or(|publisher| publisher.end.is_at_rest());
-        if self.leaving_until.is_some_and(|until| is_at_rest || until <= now) {
+        let is_idle = self.clients.get(&PUBLISHER).is_none_or(|publisher| publisher.end.is_at_rest());
+        if self.leaving_until.is_some_and(|until| is_idle || until <= now) {
             self.leave(now);
         }
     }
 
-    fn speak_for(&mut self, now: Instant, number: u32) {
+    fn flush_client(&mut self, now: Instant, number: u32) {
         let Some(client) = self.clients.get_mut(&number) else { return };
         client.is_ready = false;
         let bytes = client.end.poll_transmit(now);
-        self.hear(number);
-        if let (Some(bytes), Some(line)) = (bytes, self.host.line()) {
-            line.say_bytes(number, bytes);
+        self.handle_client_events(number);
+        if let (Some(bytes), Some(stream)) = (bytes, self.host.stream()) {
+            stream.send_bytes(number, bytes);
             self.wake(number);
         }
     }
@@ -226,21 +228,21 @@ impl Service {
     /// Moves from the former host to the current one. The sessions are kept, so that the new host can fetch
     /// them.
     fn leave(&mut self, now: Instant) {
-        if let Some(line) = self.say_goodbye(now, true) {
-            self.parts.spawn.spawn(Box::pin(line.finish()));
+        if let Some(stream) = self.disconnect_all(now, true) {
+            self.context.spawn.spawn(Box::pin(stream.finish()));
         }
     }
 
     /// Disconnects all clients gracefully. Returns the stream, which the caller must still flush.
-    fn say_goodbye(&mut self, now: Instant, sessions_stay: bool) -> Option<Line> {
+    fn disconnect_all(&mut self, now: Instant, keep_sessions: bool) -> Option<HostStream> {
         self.leaving_until = None;
         for (number, client) in &mut self.clients {
-            if client.stage == Stage::Connected && !client.is_gone() {
-                client.end.leave(sessions_stay);
+            if client.stage == Stage::Connected && !client.is_dropped() {
+                client.end.leave(keep_sessions);
             }
             while let Some(bytes) = client.end.poll_transmit(now) {
-                if let Some(line) = self.host.line() {
-                    line.say_bytes(*number, bytes);
+                if let Some(stream) = self.host.stream() {
+                    stream.send_bytes(*number, bytes);
                 }
             }
             client.lost(now);
@@ -248,71 +250,75 @@ impl Service {
         self.host.leave()
     }
 
-    fn handle_host(&mut self, now: Instant, met: Met) {
-        match met {
-            Met::Written => {}
-            Met::Piece(TopicsPiece { client, says }) => self.handle_piece(now, client, says),
-            Met::Open => {
+    fn handle_host(&mut self, now: Instant, event: HostEvent) {
+        match event {
+            HostEvent::Written => {}
+            HostEvent::Chunk(TopicsPiece { client, says: content }) => {
+                self.handle_chunk(now, client, content)
+            }
+            HostEvent::Open => {
                 let numbers: Vec<u32> = self.clients.keys().copied().collect();
                 numbers.into_iter().for_each(|number| self.connect(now, number));
             }
-            Met::Lost => {
+            HostEvent::Lost => {
                 self.leaving_until = None;
                 for client in self.clients.values_mut() {
                     client.lost(now);
                     client.is_cut_off = true;
                 }
             }
-            Met::Moved => {
-                self.leaving_until = Some(now + LEFT_WITHIN);
-                self.wake_at(now + LEFT_WITHIN);
+            HostEvent::Moved => {
+                self.leaving_until = Some(now + LEAVE_TIMEOUT);
+                self.wake_at(now + LEAVE_TIMEOUT);
                 if let Some(publisher) = self.clients.get_mut(&PUBLISHER) {
                     publisher.end.rest();
                 }
             }
-            Met::Unsupported => self.give_up(),
+            HostEvent::Unsupported => self.handle_unsupported(),
         }
     }
 
     /// Fails unsent messages and pending subscriptions, because the host does not support topics. In-flight
     /// messages resume when the worker has another host.
-    fn give_up(&mut self) {
+    fn handle_unsupported(&mut self) {
         let Some(host) = self.host.unsupported().cloned() else { return };
         for number in self.publishes.numbers() {
             let publisher = self.clients.get_mut(&PUBLISHER);
             let how = publisher.map_or(GivenUp::Unsent, |publisher| publisher.end.give_up(number));
             if how == GivenUp::Unsent {
-                self.publishes.given_up(number, how, Some(&host));
+                self.publishes.abandon(number, how, Some(&host));
             }
         }
         for subscriber in self.clients.values_mut().filter_map(|client| client.subscriber.as_mut()) {
-            subscriber.answer(Err(TopicSubscribeError::NotSupported { host: host.clone() }));
+            subscriber.reply(Err(TopicSubscribeError::NotSupported { host: host.clone() }));
         }
     }
 
-    fn handle_piece(&mut self, now: Instant, number: u32, says: TopicsSays) {
-        let (Some(client), Some(line)) = (self.clients.get_mut(&number), self.host.line()) else { return };
-        match says {
+    fn handle_chunk(&mut self, now: Instant, number: u32, content: TopicsSays) {
+        let (Some(client), Some(stream)) = (self.clients.get_mut(&number), self.host.stream()) else {
+            return;
+        };
+        match content {
             TopicsSays::Bytes(bytes) => {
                 if let Err(error) = client.end.handle(now, &bytes) {
-                    tracing::warn!(host = %line.host(), %error, "cannot decode data from the control node; reconnecting the client");
-                    client.stage = Stage::Ending;
+                    tracing::warn!(host = %stream.host(), %error, "cannot decode data from the control node; reconnecting the client");
+                    client.stage = Stage::Closing;
                     client.end.lost();
-                    line.say(number, TopicsSays::End);
+                    stream.send(number, TopicsSays::End);
                 }
-                self.hear(number);
-                if let (Some(client), Some(line)) = (self.clients.get_mut(&number), self.host.line()) {
-                    client.took(number, bytes.len(), line);
+                self.handle_client_events(number);
+                if let (Some(client), Some(stream)) = (self.clients.get_mut(&number), self.host.stream()) {
+                    client.handle_received(number, bytes.len(), stream);
                 }
                 self.wake(number);
             }
             TopicsSays::End => {
-                line.say(number, TopicsSays::End);
-                if client.is_gone() {
+                stream.send(number, TopicsSays::End);
+                if client.is_dropped() {
                     self.clients.remove(&number);
                     return;
                 }
-                let until = now + std::mem::replace(&mut client.back_after, BACK_AFTER);
+                let until = now + std::mem::replace(&mut client.reconnect_delay, RECONNECT_DELAY);
                 client.lost(until);
                 self.wake_at(until);
             }
@@ -322,14 +328,14 @@ impl Service {
     }
 
     /// Processes a client's events, and passes them on to the application.
-    fn hear(&mut self, number: u32) {
+    fn handle_client_events(&mut self, number: u32) {
         let Some(client) = self.clients.get_mut(&number) else { return };
         while let Some(event) = client.end.poll_event() {
             let subscriber = client.subscriber.as_mut();
             match event {
                 ClientEvent::LetIn { session_present } => {
-                    if let Some(line) = self.host.line() {
-                        client.homes.let_in(line.host(), session_present);
+                    if let Some(stream) = self.host.stream() {
+                        client.sessions.handle_accepted(stream.host(), session_present);
                     }
                 }
                 ClientEvent::Ended(reason) => {
@@ -338,11 +344,11 @@ impl Service {
                         ?reason,
                         "the control node closed one of this worker's topic connections"
                     );
-                    client.stage = Stage::Ending;
+                    client.stage = Stage::Closing;
                 }
                 ClientEvent::Subscribed => {
                     if let Some(subscriber) = subscriber {
-                        subscriber.answer(Ok(()));
+                        subscriber.reply(Ok(()));
                     }
                 }
                 ClientEvent::NotSubscribed(reason) => client.denied(reason),
@@ -350,31 +356,31 @@ impl Service {
                     let is_retained = message.retain;
                     if let Some(subscriber) = subscriber {
                         // The queue reports dropped messages to the reader.
-                        subscriber.queue.push(Waiting { message: Arc::new(message), is_retained });
+                        subscriber.queue.push(QueuedMessage { message: Arc::new(message), is_retained });
                     }
                 }
                 ClientEvent::Missed(count) => {
                     if let Some(subscriber) = subscriber {
-                        subscriber.queue.miss(count);
+                        subscriber.queue.add_missed(count);
                     }
                 }
-                ClientEvent::Published(message, answer) => self.publishes.answered(message, answer),
+                ClientEvent::Published(message, answer) => self.publishes.handle_response(message, answer),
                 ClientEvent::Unconfirmed(message) => {
-                    self.publishes.given_up(message, GivenUp::Unconfirmed, None);
+                    self.publishes.abandon(message, GivenUp::Unconfirmed, None);
                 }
             }
         }
     }
 
     /// Handles expired deadlines and schedules the next one.
-    fn look_at_clock(&mut self, now: Instant) {
+    fn handle_timeout(&mut self, now: Instant) {
         if self.due.is_none_or(|due| due > now) {
             return;
         }
         while let Some(number) = self.publishes.overdue(now) {
             let publisher = self.clients.get_mut(&PUBLISHER);
             let how = publisher.map_or(GivenUp::Unsent, |publisher| publisher.end.give_up(number));
-            self.publishes.given_up(number, how, None);
+            self.publishes.abandon(number, how, None);
         }
         self.due = self.publishes.due().into_iter().chain(self.leaving_until).min();
         let numbers: Vec<u32> = self.clients.keys().copied().collect();

@@ -14,7 +14,7 @@ use axum::extract::{Request, State};
 use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
-use phalanx::{Address, Entropy, Right, Rights, Secret, SystemEntropy};
+use phalanx::{Address, Entropy, OperatorRole, Permissions, Secret, SystemEntropy};
 use phalanx_operator::forms::Trouble;
 use phalanx_operator::{Client, Visitor};
 use phalanx_web::{HttpServer, Record, Recorder, Web, bearer, is_same};
@@ -31,7 +31,7 @@ use crate::node::CLUSTER;
 const PRESSED_MAX: usize = 16;
 
 /// The interval between samples of the cluster for the recording's charts.
-const LOOK_INTERVAL: Duration = Duration::from_secs(10);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The dashboard's HTTP server, which runs until this value is dropped.
 pub(crate) struct Dashboard {
@@ -44,7 +44,7 @@ pub(crate) struct Dashboard {
 }
 
 /// Connects operator clients to a live control node.
-struct Controls {
+struct Connector {
     secret: Secret,
     addresses: watch::Receiver<Vec<Address>>,
     last: Mutex<Option<Client>>,
@@ -62,21 +62,23 @@ impl Dashboard {
         let token = format!("{:016x}", SystemEntropy::new().bits64());
         let link = format!("http://{}/#token={token}&demo", server.local_addr()?);
         let (press, pressed) = mpsc::channel(PRESSED_MAX);
-        let (controls, addresses) = watch::channel(read(controls));
-        let way = Arc::new(Controls { secret: secret.clone(), addresses, last: Mutex::default() });
+        let (controls, addresses) = watch::channel(parse_addresses(controls));
+        let connector = Arc::new(Connector { secret: secret.clone(), addresses, last: Mutex::default() });
         let web = Web::through(move || {
-            let way = way.clone();
-            Box::pin(async move { way.client().await })
+            let connector = connector.clone();
+            Box::pin(async move { connector.client().await })
         });
-        let (own, user) = (token.clone(), Visitor::new("demo", Rights::new(Right::Admin)));
-        let web = web.access(move |head| is_same(bearer(head)?, &own).then(|| user.clone()));
-        let buttons =
-            Router::new().route("/v1/demo", any(answer)).with_state(Arc::new(Buttons { token, press }));
+        let (access_token, user) =
+            (token.clone(), Visitor::new("demo", Permissions::new(OperatorRole::Admin)));
+        let web = web.access(move |head| is_same(bearer(head)?, &access_token).then(|| user.clone()));
+        let buttons = Router::new()
+            .route("/v1/demo", any(handle_buttons))
+            .with_state(Arc::new(Buttons { token, press }));
         let (router, recorder) = web.recorded();
         let recorder = Arc::new(recorder);
         let serving = tokio::spawn(server.serve(router.merge(buttons))).abort_handle();
-        let looking = tokio::spawn(look(recorder.clone())).abort_handle();
-        Ok(Self { link, pressed, controls, recorder, running: [serving, looking] })
+        let sampling = tokio::spawn(sample(recorder.clone())).abort_handle();
+        Ok(Self { link, pressed, controls, recorder, running: [serving, sampling] })
     }
 
     /// Spawns a task that records the dashboard's current state.
@@ -87,8 +89,8 @@ impl Dashboard {
 
     /// Opens the dashboard in the user's browser. The link goes through a redirect file in `directory`,
     /// because other users could read the token from a command line.
-    pub(crate) fn show(&self, folder: &Path) -> std::io::Result<()> {
-        let page = folder.join("dashboard.html");
+    pub(crate) fn show(&self, directory: &Path) -> std::io::Result<()> {
+        let page = directory.join("dashboard.html");
         let link = &self.link;
         std::fs::write(
             &page,
@@ -103,8 +105,8 @@ impl Dashboard {
     }
 
     /// Replaces the addresses of the control nodes that the dashboard connects to.
-    pub(crate) fn know(&self, controls: &[String]) {
-        self.controls.send_replace(read(controls));
+    pub(crate) fn set_controls(&self, controls: &[String]) {
+        self.controls.send_replace(parse_addresses(controls));
     }
 
     /// Returns the actions for the buttons pressed since the last call. Never blocks.
@@ -119,18 +121,18 @@ impl Drop for Dashboard {
     }
 }
 
-async fn look(recorder: Arc<Recorder>) {
+async fn sample(recorder: Arc<Recorder>) {
     loop {
         recorder.look().await;
-        sleep(LOOK_INTERVAL).await;
+        sleep(SAMPLE_INTERVAL).await;
     }
 }
 
-fn read(addresses: &[String]) -> Vec<Address> {
+fn parse_addresses(addresses: &[String]) -> Vec<Address> {
     addresses.iter().filter_map(|address| address.parse().ok()).collect()
 }
 
-impl Controls {
+impl Connector {
     async fn client(&self) -> Result<Client, Trouble> {
         let mut last = self.last.lock().await;
         if let Some(known) = &*last
@@ -147,22 +149,24 @@ impl Controls {
 }
 
 /// Handles `/v1/demo`: `GET` lists the buttons, and any other method presses the one named by `?do=`.
-async fn answer(State(buttons): State<Arc<Buttons>>, request: Request) -> Response {
+async fn handle_buttons(State(buttons): State<Arc<Buttons>>, request: Request) -> Response {
     let (parts, _) = request.into_parts();
     if !bearer(&parts).is_some_and(|token| is_same(token, &buttons.token)) {
         return StatusCode::UNAUTHORIZED.into_response();
     }
-    let form = |form: &serde_json::Value| {
-        ([(header::CONTENT_TYPE, "application/json")], form.to_string()).into_response()
+    let json_response = |json_response: &serde_json::Value| {
+        ([(header::CONTENT_TYPE, "application/json")], json_response.to_string()).into_response()
     };
     let can_be_pressed = || KEYS.iter().filter(|(_, action, _)| *action != Action::Quit);
     if parts.method == Method::GET {
-        return form(&can_be_pressed().map(|(.., words)| *words).collect());
+        return json_response(&can_be_pressed().map(|(.., label)| *label).collect());
     }
     let wanted = parts.uri.query().and_then(|query| query.strip_prefix("do=")).unwrap_or_default();
-    let found = can_be_pressed().find(|(.., words)| words.replace(' ', "+") == wanted);
+    let found = can_be_pressed().find(|(.., label)| label.replace(' ', "+") == wanted);
     match found {
-        Some((_, action, words)) if buttons.press.try_send(*action).is_ok() => form(&json!({"done": words})),
+        Some((_, action, label)) if buttons.press.try_send(*action).is_ok() => {
+            json_response(&json!({"done": label}))
+        }
         Some(_) => StatusCode::TOO_MANY_REQUESTS.into_response(),
         None => StatusCode::NOT_FOUND.into_response(),
     }

@@ -45,12 +45,12 @@ mod tests {
     }
 
     #[test]
-    fn each_key_does_its_own_thing() {
+    fn each_key_maps_to_its_action() {
         let plain = |key| press(key, KeyModifiers::NONE);
         let all: Vec<Option<Action>> = "kwcndq".chars().map(plain).collect();
         use Action::{AddControl, AddWorker, Drain, KillControl, KillWorker, Quit};
-        let meant = [KillControl, KillWorker, AddControl, AddWorker, Drain, Quit];
-        assert_eq!(all, meant.map(Some));
+        let expected = [KillControl, KillWorker, AddControl, AddWorker, Drain, Quit];
+        assert_eq!(all, expected.map(Some));
         assert_eq!(press('K', KeyModifiers::SHIFT), Some(KillControl));
         assert_eq!(plain('x'), None);
     }

@@ -14,7 +14,7 @@ use ratatui::DefaultTerminal;
 use ratatui::crossterm::event::{self, Event};
 
 use crate::AnyError;
-use crate::cluster::Awaited;
+use crate::cluster::Condition;
 use crate::demo::{Demo, Quit, now};
 use crate::options::NODES_MAX;
 pub(crate) use dashboard::Dashboard;
@@ -97,34 +97,34 @@ impl Demo {
 
     async fn act(&mut self, action: Action) -> Result<(), AnyError> {
         if action == Action::Quit {
-            self.takes_keys = false;
+            self.accepts_keys = false;
             return Err(Quit.into());
         }
-        if !self.takes_keys {
-            self.complain("keys are disabled while the cluster is starting, stopping or running the script");
+        if !self.accepts_keys {
+            self.log_error("keys are disabled while the cluster is starting, stopping or running the script");
             return Ok(());
         }
         match action {
             Action::KillControl => self.kill_control_by_key().await,
             Action::Drain => self.drain_by_key().await,
             Action::KillWorker => self.kill_worker_by_key().await,
-            Action::AddControl if self.board.controls.len() >= NODES_MAX => {
-                self.complain(&format!("cannot add a control node: the limit is {NODES_MAX}"));
+            Action::AddControl if self.cluster.controls.len() >= NODES_MAX => {
+                self.log_error(&format!("cannot add a control node: the limit is {NODES_MAX}"));
                 Ok(())
             }
             Action::AddControl => {
                 let name = self.begin_join_control().await?;
-                self.watch(Awaited::Active(name));
-                self.watch(Awaited::Balanced);
+                self.watch(Condition::Active(name));
+                self.watch(Condition::Balanced);
                 Ok(())
             }
-            Action::AddWorker if self.board.workers.len() >= NODES_MAX => {
-                self.complain(&format!("cannot add a worker: the limit is {NODES_MAX}"));
+            Action::AddWorker if self.cluster.workers.len() >= NODES_MAX => {
+                self.log_error(&format!("cannot add a worker: the limit is {NODES_MAX}"));
                 Ok(())
             }
             Action::AddWorker => {
                 let name = self.begin_join_worker().await?;
-                self.watch(Awaited::Placed(name));
+                self.watch(Condition::Placed(name));
                 Ok(())
             }
             Action::Quit => Ok(()),
@@ -133,11 +133,11 @@ impl Demo {
 
     /// Returns the busiest control node if another one can take over from it. Otherwise logs that `action` is
     /// not possible.
-    fn spare_control(&mut self, what: &str) -> Option<String> {
-        let running = self.board.fit_controls().count();
+    fn spare_control(&mut self, action: &str) -> Option<String> {
+        let running = self.cluster.available_controls().count();
         if running < 2 {
-            self.complain(&format!(
-                "cannot {what} a control node: at least 2 must be running (now {running}); press c to \
+            self.log_error(&format!(
+                "cannot {action} a control node: at least 2 must be running (now {running}); press c to \
                  add one"
             ));
             return None;
@@ -148,27 +148,27 @@ impl Demo {
     async fn kill_control_by_key(&mut self) -> Result<(), AnyError> {
         let Some(victim) = self.spare_control("kill") else { return Ok(()) };
         let workers = self.begin_kill_control(&victim).await?;
-        self.watch(Awaited::Down(victim.clone()));
-        self.watch(Awaited::Rehosted { control: victim, workers });
-        self.watch(Awaited::Balanced);
+        self.watch(Condition::Down(victim.clone()));
+        self.watch(Condition::Rehosted { control: victim, workers });
+        self.watch(Condition::Balanced);
         Ok(())
     }
 
     async fn drain_by_key(&mut self) -> Result<(), AnyError> {
         let Some(node) = self.spare_control("drain") else { return Ok(()) };
         self.begin_leave(&node).await?;
-        self.watch(Awaited::Exited(node));
+        self.watch(Condition::Exited(node));
         Ok(())
     }
 
     async fn kill_worker_by_key(&mut self) -> Result<(), AnyError> {
-        if self.board.workers.len() < 2 {
-            self.complain("cannot kill a worker: at least 2 must be running; press n to add one");
+        if self.cluster.workers.len() < 2 {
+            self.log_error("cannot kill a worker: at least 2 must be running; press n to add one");
             return Ok(());
         }
         let Some(victim) = self.busy_worker() else { return Ok(()) };
         self.begin_kill_worker(&victim).await?;
-        self.watch(Awaited::NotConnected(victim));
+        self.watch(Condition::NotConnected(victim));
         Ok(())
     }
 }

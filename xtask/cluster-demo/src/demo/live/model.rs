@@ -27,7 +27,7 @@ pub(super) struct Model {
     pub(super) bytes_done: u64,
     pub(super) mismatches: u64,
     /// A short progress summary of the optional scenarios. Empty if none is enabled.
-    pub(super) shown: String,
+    pub(super) scenario_summary: String,
     /// The request statistics of the completed seconds, newest last.
     pub(super) seconds: Vec<Second>,
     /// The most recent journal lines, newest last.
@@ -55,21 +55,21 @@ pub(super) struct WorkerRow {
 
 impl Model {
     pub(super) fn of(demo: &Demo) -> Self {
-        let seconds = &demo.board.samples.seconds;
+        let seconds = &demo.cluster.samples.seconds;
         let lines = &demo.journal.lines;
         Self {
             elapsed: demo.elapsed(),
             controls: control_rows(demo),
             workers: worker_rows(demo),
-            shares: demo.board.shares(),
-            tasks_running: demo.work.flights().count(),
+            shares: demo.cluster.shares(),
+            tasks_running: demo.work.in_flight().count(),
             files_done: demo.work.done_on.values().sum(),
             bytes_done: demo.work.bytes,
-            mismatches: demo.wrong(),
-            shown: demo.shown(),
+            mismatches: demo.wrong_results(),
+            scenario_summary: demo.summary(),
             seconds: seconds.iter().skip(seconds.len().saturating_sub(SECONDS_SHOWN_MAX)).cloned().collect(),
             lines: lines.iter().skip(lines.len().saturating_sub(LINES_SHOWN_MAX)).cloned().collect(),
-            is_scripted: !demo.takes_keys,
+            is_scripted: !demo.accepts_keys,
         }
     }
 }
@@ -80,54 +80,55 @@ fn departed<'a>(demo: &'a Demo, role: &'a str) -> impl Iterator<Item = &'a str> 
 }
 
 fn control_rows(demo: &Demo) -> Vec<ControlRow> {
-    let board = &demo.board;
+    let cluster = &demo.cluster;
     let state = |name: &String| {
         if demo.leaves.contains_key(name) {
             "leaving"
-        } else if board.unfit.contains(name) {
+        } else if cluster.unavailable.contains(name) {
             "stopped"
-        } else if board.is_ready(name) {
+        } else if cluster.is_ready(name) {
             "running"
         } else {
             "starting"
         }
     };
-    let living = board.controls.iter().map(|name| ControlRow {
+    let live = cluster.controls.iter().map(|name| ControlRow {
         name: name.clone(),
         process: demo.processes.id(name),
         state: state(name),
-        workers: board.hosted_by(name).len(),
+        workers: cluster.hosted_by(name).len(),
     });
     let ended = departed(demo, "control").map(|name| {
-        let has_left = board.seen_leaving(name).is_some();
-        let state = match (has_left, board.seen_down(name)) {
+        let has_left = cluster.seen_leaving(name).is_some();
+        let state = match (has_left, cluster.seen_down(name)) {
             (true, _) => "has left",
             (false, Some(_)) => "seen down",
             (false, None) => "gone",
         };
         ControlRow { name: name.to_owned(), process: None, state, workers: 0 }
     });
-    living.chain(ended).collect()
+    live.chain(ended).collect()
 }
 
 fn worker_rows(demo: &Demo) -> Vec<WorkerRow> {
-    let board = &demo.board;
+    let cluster = &demo.cluster;
     let mut tasks: BTreeMap<&str, usize> = BTreeMap::new();
-    for flight in demo.work.flights() {
-        *tasks.entry(&flight.worker).or_default() += 1;
+    for transfer in demo.work.in_flight() {
+        *tasks.entry(&transfer.worker).or_default() += 1;
     }
     let row = |name: &str, state: String| WorkerRow {
         name: name.to_owned(),
         process: demo.processes.id(name),
         state,
-        owner: board.host(name).cloned(),
+        owner: cluster.host(name).cloned(),
         tasks: tasks.get(name).copied().unwrap_or(0),
     };
-    let said = |name: &str| board.status(name).map_or("starting".to_owned(), |status| status.to_string());
-    let living = board.workers.iter().map(|name| row(name, said(name)));
+    let status_of =
+        |name: &str| cluster.status(name).map_or("starting".to_owned(), |status| status.to_string());
+    let live = cluster.workers.iter().map(|name| row(name, status_of(name)));
     let ended = departed(demo, "worker").map(|name| {
-        let is_noticed = board.seen_lost(name).is_some();
+        let is_noticed = cluster.seen_lost(name).is_some();
         row(name, if is_noticed { "not connected" } else { "gone" }.to_owned())
     });
-    living.chain(ended).collect()
+    live.chain(ended).collect()
 }

@@ -43,9 +43,9 @@ const USED_WITHIN: Duration = Duration::from_secs(60);
 
 /// A snapshot of the cluster state that provisioning decisions are based on.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Seen {
+pub(super) struct Snapshot {
     /// The provisioned workers that are connected.
-    pub(super) workers: BTreeMap<NodeId, SeenWorker>,
+    pub(super) workers: BTreeMap<NodeId, WorkerSnapshot>,
     /// The provisioned workers that the cluster lists as missing, and whether each may hold replicas.
     pub(super) missing: BTreeMap<NodeId, bool>,
     /// The number of job instances that are waiting for a worker.
@@ -55,7 +55,7 @@ pub(super) struct Seen {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(super) struct SeenWorker {
+pub(super) struct WorkerSnapshot {
     /// Whether the worker runs only tasks of per-node jobs, and no task that failed on it is about to
     /// restart.
     pub(super) is_idle: bool,
@@ -90,13 +90,13 @@ pub(super) struct Plan {
     /// The error of the last failed start. Cleared when a new worker connects or no more workers are needed.
     start_error: Option<String>,
     /// The number of waiting instances that more workers would not help.
-    helpless: usize,
+    unplaceable: usize,
 }
 
 impl Plan {
     pub(super) fn new(limits: Limits) -> Self {
         let start_backoff = Backoff::default();
-        Self { limits, machines: BTreeMap::new(), start_backoff, start_error: None, helpless: 0 }
+        Self { limits, machines: BTreeMap::new(), start_backoff, start_error: None, unplaceable: 0 }
     }
 
     pub(super) fn is_draining(&self, worker: &NodeId) -> bool {
@@ -105,8 +105,8 @@ impl Plan {
 
     /// Describes the ongoing provisioning failures for the node's notice. Returns `None` if there are none.
     pub(super) fn problems(&self) -> Option<String> {
-        let of_machines = self.machines.values().filter_map(|machine| machine.error.as_deref());
-        let mut problems = self.start_error.as_deref().into_iter().chain(of_machines);
+        let machine_errors = self.machines.values().filter_map(|machine| machine.error.as_deref());
+        let mut problems = self.start_error.as_deref().into_iter().chain(machine_errors);
         let named = problems.by_ref().take(PROBLEMS_MAX).collect::<Vec<_>>().join("; ");
         match problems.count() {
             0 => Some(named).filter(|named| !named.is_empty()),
@@ -196,18 +196,18 @@ impl Plan {
     }
 
     /// Returns the orders to execute after a survey. `new_name` generates the names of new workers.
-    pub(super) fn handle_seen(
+    pub(super) fn handle_snapshot(
         &mut self,
         now: Instant,
-        seen: &Seen,
+        snapshot: &Snapshot,
         new_name: impl FnMut() -> NodeId,
     ) -> Vec<Order> {
-        self.update(now, seen);
-        let mut orders = self.tend(now, seen);
+        self.update(now, snapshot);
+        let mut orders = self.maintain(now, snapshot);
         let is_unused = |since: Instant| now.saturating_duration_since(since) >= USED_WITHIN;
         let has_unused = self.usable().filter_map(Machine::idle_since).any(is_unused);
-        self.helpless = if has_unused { seen.waiting } else { self.helpless.min(seen.waiting) };
-        let needed = seen.waiting - self.helpless;
+        self.unplaceable = if has_unused { snapshot.waiting } else { self.unplaceable.min(snapshot.waiting) };
+        let needed = snapshot.waiting - self.unplaceable;
         orders.extend(self.scale_up(now, needed, new_name));
         if needed == 0 {
             orders.extend(self.scale_down(now));
@@ -230,7 +230,7 @@ impl Plan {
     }
 
     /// Updates the state of each machine from a survey.
-    fn update(&mut self, now: Instant, seen: &Seen) {
+    fn update(&mut self, now: Instant, seen: &Snapshot) {
         let lost = State::Lost { stop_at: now + LOST_MAX };
         let connected = seen.workers.iter().map(|(worker, seen)| (worker, &seen.has_data));
         for (worker, has_data) in connected.chain(&seen.missing) {
@@ -277,7 +277,7 @@ impl Plan {
 
     /// Returns the orders for individual machines that do not depend on demand, and forgets machines that are
     /// gone.
-    fn tend(&mut self, now: Instant, seen: &Seen) -> Vec<Order> {
+    fn maintain(&mut self, now: Instant, seen: &Snapshot) -> Vec<Order> {
         let mut orders = Vec::new();
         self.machines.retain(|worker, machine| {
             let is_overdue = |since| now.saturating_duration_since(since) >= STOP_MAX;

@@ -13,7 +13,7 @@ const SURVEY: Duration = Duration::from_secs(5);
 struct World {
     plan: Plan,
     now: Instant,
-    seen: Seen,
+    snapshot: Snapshot,
     machines: BTreeSet<NodeId>,
     started: usize,
     stops: usize,
@@ -31,7 +31,7 @@ impl World {
         Self {
             plan: Plan::new(Limits { min, max, idle: 10 * MINUTE }),
             now: Instant::now(),
-            seen: Seen::default(),
+            snapshot: Snapshot::default(),
             machines: BTreeSet::new(),
             started: 0,
             stops: 0,
@@ -44,7 +44,7 @@ impl World {
     }
 
     fn survey(&mut self) -> Vec<Order> {
-        self.plan.handle_seen(self.now, &self.seen, || {
+        self.plan.handle_snapshot(self.now, &self.snapshot, || {
             self.started += 1;
             worker(self.started)
         })
@@ -54,43 +54,43 @@ impl World {
         for _ in 0..time.as_secs() / SURVEY.as_secs() {
             self.now += SURVEY;
             for order in self.survey() {
-                self.carry_out(order);
+                self.execute(order);
                 assert!(self.machines.len() <= self.plan.limits.max, "{:?}", self.machines);
             }
-            for worker in self.seen.workers.values_mut() {
+            for worker in self.snapshot.workers.values_mut() {
                 if self.takes_work
                     && worker.is_idle
                     && !worker.is_drained
                     && !worker.is_cordoned
-                    && self.seen.waiting > 0
+                    && self.snapshot.waiting > 0
                 {
-                    (worker.is_idle, self.seen.waiting) = (false, self.seen.waiting - 1);
+                    (worker.is_idle, self.snapshot.waiting) = (false, self.snapshot.waiting - 1);
                 }
             }
         }
     }
 
-    fn carry_out(&mut self, order: Order) {
+    fn execute(&mut self, order: Order) {
         match order {
             Order::Start(worker) => {
                 self.machines.insert(worker.clone());
-                let seen = SeenWorker {
+                let seen = WorkerSnapshot {
                     is_idle: true,
                     is_cordoned: false,
                     is_drained: false,
                     has_data: self.has_data,
                 };
-                self.seen.workers.extend(self.connects.then_some((worker, seen)));
+                self.snapshot.workers.extend(self.connects.then_some((worker, seen)));
             }
             Order::Drain(worker) => {
-                self.seen.workers.get_mut(&worker).unwrap().is_drained = true;
+                self.snapshot.workers.get_mut(&worker).unwrap().is_drained = true;
                 if self.drains_end {
                     self.stop(&worker);
                 }
             }
-            Order::Resume(worker) => self.seen.workers.get_mut(&worker).unwrap().is_drained = false,
+            Order::Resume(worker) => self.snapshot.workers.get_mut(&worker).unwrap().is_drained = false,
             Order::StopDrained(worker) | Order::StopLost(worker) => self.stop(&worker),
-            Order::Forget(worker) => drop(self.seen.missing.remove(&worker)),
+            Order::Forget(worker) => drop(self.snapshot.missing.remove(&worker)),
         }
     }
 
@@ -105,19 +105,19 @@ impl World {
     }
 
     fn kill(&mut self, worker: &NodeId) {
-        self.seen
+        self.snapshot
             .missing
-            .extend(self.seen.workers.remove(worker).map(|seen| (worker.clone(), seen.has_data)));
+            .extend(self.snapshot.workers.remove(worker).map(|seen| (worker.clone(), seen.has_data)));
     }
 
     fn forget(&mut self, worker: &NodeId) {
-        self.seen.missing.remove(worker);
+        self.snapshot.missing.remove(worker);
         self.plan.handle_forgotten(self.now, worker);
     }
 
     fn end_work(&mut self) {
-        self.seen.waiting = 0;
-        self.seen.workers.values_mut().for_each(|worker| worker.is_idle = true);
+        self.snapshot.waiting = 0;
+        self.snapshot.workers.values_mut().for_each(|worker| worker.is_idle = true);
     }
 
     fn problems(&self) -> String {
@@ -130,13 +130,13 @@ fn worker(number: usize) -> NodeId {
 }
 
 #[test]
-fn a_job_gets_its_workers_and_they_are_gone_ten_minutes_after_it() {
+fn workers_start_for_a_job_and_stop_after_ten_idle_minutes() {
     let mut world = World::new(0, 20);
     world.run(MINUTE);
     assert_eq!(world.started, 0);
-    world.seen.waiting = 5;
+    world.snapshot.waiting = 5;
     world.run(MINUTE);
-    assert_eq!((world.machines.len(), world.seen.waiting), (5, 0));
+    assert_eq!((world.machines.len(), world.snapshot.waiting), (5, 0));
     world.run(60 * MINUTE);
     assert_eq!((world.machines.len(), world.started), (5, 5), "busy workers are kept");
     world.end_work();
@@ -146,29 +146,29 @@ fn a_job_gets_its_workers_and_they_are_gone_ten_minutes_after_it() {
     assert_eq!((world.machines.len(), world.started), (0, 5));
     world.run(60 * MINUTE);
     assert_eq!(world.stops, 5);
-    assert!(world.plan.machines.is_empty() && world.seen.missing.is_empty());
+    assert!(world.plan.machines.is_empty() && world.snapshot.missing.is_empty());
 }
 
 #[test]
-fn there_are_never_fewer_or_more_than_allowed() {
+fn machine_count_stays_between_min_and_max() {
     let mut world = World::new(2, 6);
     world.run(MINUTE);
     assert_eq!(world.machines.len(), 2);
-    world.seen.waiting = 50;
+    world.snapshot.waiting = 50;
     world.run(MINUTE);
-    assert_eq!((world.machines.len(), world.seen.waiting), (6, 44));
+    assert_eq!((world.machines.len(), world.snapshot.waiting), (6, 44));
     world.end_work();
     world.run(60 * MINUTE);
     assert_eq!(world.machines.len(), 2);
 }
 
 #[test]
-fn what_no_new_worker_can_run_starts_few_and_not_again() {
+fn unplaceable_instances_do_not_keep_starting_workers() {
     let mut world = World { takes_work: false, ..World::new(0, 100) };
-    world.seen.waiting = 3;
+    world.snapshot.waiting = 3;
     world.run(120 * MINUTE);
     assert_eq!((world.started, world.machines.len()), (3, 0));
-    (world.seen.waiting, world.takes_work) = (5, true);
+    (world.snapshot.waiting, world.takes_work) = (5, true);
     world.run(MINUTE);
     assert_eq!(world.started, 5, "two additional instances start two more workers");
 }
@@ -203,7 +203,7 @@ fn a_worker_that_stays_connected_is_stopped_again() {
 #[test]
 fn a_machine_that_never_connects_is_stopped() {
     let mut world = World { connects: false, ..World::new(1, 1) };
-    world.seen.has_sets = true;
+    world.snapshot.has_sets = true;
     world.run(9 * MINUTE);
     assert_eq!((world.started, world.stops), (1, 0));
     world.run(2 * MINUTE);
@@ -217,7 +217,7 @@ fn a_dead_machine_is_stopped_before_it_is_replaced_at_max() {
         let mut world = World::new(1, 1);
         world.run(MINUTE);
         world.kill(&worker(1));
-        world.seen.missing.retain(|_, _| is_listed_as_missing);
+        world.snapshot.missing.retain(|_, _| is_listed_as_missing);
         world.run(4 * MINUTE);
         assert_eq!((world.started, world.stops), (1, 0), "it may be rebooting");
         world.run(60 * MINUTE);
@@ -228,7 +228,7 @@ fn a_dead_machine_is_stopped_before_it_is_replaced_at_max() {
 #[test]
 fn a_dead_machine_that_may_hold_replicas_waits_for_an_operator() {
     let mut world = World { has_data: true, ..World::new(1, 2) };
-    world.seen.has_sets = true;
+    world.snapshot.has_sets = true;
     world.run(MINUTE);
     world.kill(&worker(1));
     world.run(60 * MINUTE);
@@ -254,23 +254,23 @@ fn a_failed_stop_is_retried_until_the_worker_is_forgotten() {
 }
 
 #[test]
-fn a_drain_ends_when_work_arrives_when_it_fails_and_after_a_takeover() {
-    let endings: [fn(&mut World); 3] = [
-        |world| world.seen.waiting = 1,
+fn drain_is_cancelled_by_new_work_failure_or_failover() {
+    let interruptions: [fn(&mut World); 3] = [
+        |world| world.snapshot.waiting = 1,
         |world| world.plan.handle_drain_failed(world.now, &worker(1)),
         |world| world.plan = Plan::new(world.plan.limits),
     ];
-    for end in endings {
+    for interrupt in interruptions {
         let mut world = World { drains_end: false, ..World::new(0, 5) };
-        world.seen.waiting = 1;
+        world.snapshot.waiting = 1;
         world.run(MINUTE);
         world.end_work();
         world.run(11 * MINUTE);
         assert!(world.plan.is_draining(&worker(1)));
-        end(&mut world);
+        interrupt(&mut world);
         world.run(MINUTE);
-        assert!(!world.seen.workers[&worker(1)].is_drained);
-        assert_eq!((world.started, world.stops, world.seen.waiting), (1, 0, 0));
+        assert!(!world.snapshot.workers[&worker(1)].is_drained);
+        assert_eq!((world.started, world.stops, world.snapshot.waiting), (1, 0, 0));
     }
 }
 
@@ -290,10 +290,10 @@ fn a_machine_that_another_control_node_started_is_taken_over() {
 #[test]
 fn a_worker_that_an_operator_has_drained_does_not_count_as_capacity() {
     let mut world = World::new(0, 2);
-    world.seen.waiting = 1;
+    world.snapshot.waiting = 1;
     world.run(MINUTE);
-    let drained = world.seen.workers.get_mut(&worker(1)).unwrap();
-    (drained.is_idle, drained.is_cordoned, world.seen.waiting) = (true, true, 1);
+    let drained = world.snapshot.workers.get_mut(&worker(1)).unwrap();
+    (drained.is_idle, drained.is_cordoned, world.snapshot.waiting) = (true, true, 1);
     world.run(2 * MINUTE);
-    assert_eq!((world.started, world.seen.waiting), (2, 0));
+    assert_eq!((world.started, world.snapshot.waiting), (2, 0));
 }

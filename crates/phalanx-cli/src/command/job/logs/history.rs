@@ -61,7 +61,7 @@ impl History {
         calls: &Calls,
     ) -> Option<Tail> {
         let (instance, node) = (record.instance.to_string(), run.node.clone()?);
-        say!(
+        errln!(
             "phalanx: {} attempt {} on {node} {}: {}",
             crate::output::instance_name(&record.job, &instance),
             run.attempt,
@@ -69,8 +69,8 @@ impl History {
             run.reason
         );
         if !self.ended.contains_key(&node) {
-            let answer = asked(calls, &node).ended_tasks().await;
-            self.ended.insert(node.clone(), answer.map_err(|error| error.to_string()));
+            let response = asked(calls, &node).ended_tasks().await;
+            self.ended.insert(node.clone(), response.map_err(|error| error.to_string()));
         }
         let name = match &record.instance {
             InstanceName::Index(index) => format!("#{index}"),
@@ -84,14 +84,14 @@ impl History {
             // Take the newest match. An older one belongs to a removed job with the same name.
             tasks.iter().filter(is_run).min_by_key(|task| task.ended_ms_ago)
         });
-        let why = match found {
+        let reason = match found {
             Ok(Some(ended)) => return Some(Tail { instance, node, task: ended.task.clone(), from: 0 }),
             Ok(None) => "the worker no longer has it",
             Err(error) => error,
         };
-        say!(
-            "phalanx: cannot read the attempt's log: {why}; `phalanx job describe {} -o json` shows its \
-             last lines",
+        errln!(
+            "phalanx: cannot read the attempt's log: {reason}; `phalanx job describe {} -o json` shows \
+             its last lines",
             record.job
         );
         None

@@ -36,18 +36,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_whole_however_they_come() {
+    fn lines_are_reassembled_across_chunks() {
         let mut lines = Lines::default();
-        let mut told = Vec::new();
-        for piece in ["one\ntw", "o\n", "\nthr", "ee"] {
-            lines.add(piece.as_bytes());
-            told.extend(std::iter::from_fn(|| lines.next()).map(|line| String::from_utf8(line).unwrap()));
+        let mut complete = Vec::new();
+        for chunk in ["one\ntw", "o\n", "\nthr", "ee"] {
+            lines.add(chunk.as_bytes());
+            complete.extend(std::iter::from_fn(|| lines.next()).map(|line| String::from_utf8(line).unwrap()));
         }
-        assert_eq!(told, ["one", "two", ""]);
+        assert_eq!(complete, ["one", "two", ""]);
         assert_eq!(lines.rest(), Some(b"three".to_vec()));
         let mut endless = Lines::default();
         endless.add(&vec![b'x'; LINE_BYTES_MAX + 1]);
-        assert_eq!(endless.next().map(|part| part.len()), Some(LINE_BYTES_MAX));
+        assert_eq!(endless.next().map(|line| line.len()), Some(LINE_BYTES_MAX));
         assert_eq!((endless.next(), endless.rest()), (None, Some(b"x".to_vec())));
     }
 }

@@ -22,13 +22,13 @@ use crate::output::{Format, FormatArguments, RawArguments, print_json_while_read
 use crate::target::Target;
 use history::History;
 use lines::Lines;
-use tail::{Kind, Said, Tail, Told};
+use tail::{Kind, LogEntry, LogEvent, Tail};
 
 /// Interval between checks for new tasks while following a job.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Capacity of the channel from the log readers to the printer. The readers wait while it is full.
-const SAID_MAX: usize = 64;
+const CHANNEL_CAPACITY: usize = 64;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -54,13 +54,13 @@ pub(crate) struct Logs {
 
 impl Logs {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let (mut client, calls) = self.target.both().await?;
+        let (mut client, calls) = self.target.client_and_calls().await?;
         let details = client.job(self.job.clone()).await?;
         let class = &details.spec.class;
         let kind = Kind::of(&class.name)
             .ok_or_else(|| Failure::new(Exit::Usage, format!("tasks of class {class} have no logs")))?;
         if details.more > 0 {
-            say!(
+            errln!(
                 "phalanx: the job is too large for this command: omitting {}",
                 crate::output::plural(details.more, "instance")
             );
@@ -80,7 +80,7 @@ impl Logs {
         let mut history = History::default();
         let attempts = if self.failed { history::failed(&details) } else { history.unread(&details) };
         if self.failed && attempts.is_empty() {
-            say!("phalanx: job {} has no recorded failed attempts", self.job);
+            errln!("phalanx: job {} has no recorded failed attempts", self.job);
         }
         for (record, attempt) in attempts {
             // One at a time, so that the output of each attempt follows its heading.
@@ -91,7 +91,7 @@ impl Logs {
             printer.print_all(&mut tails).await?;
         }
         if !self.failed {
-            tails.look(&details, worker);
+            tails.refresh(&details, worker);
         }
         printer.print_all(&mut tails).await?;
         match printer.unreadable.len() {
@@ -112,21 +112,21 @@ async fn follow(
     printer: &mut Printer,
 ) -> Result<(), Failure> {
     let (mut history, worker) = (History::default(), |node: &NodeId| calls.worker(node));
-    let mut looks = interval(LOOK_INTERVAL);
-    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut polls = interval(POLL_INTERVAL);
+    polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut is_over = false;
     loop {
         let is_due = tokio::select! {
             biased;
-            _ = looks.tick(), if !is_over => true,
-            said = tails.next() => match said {
-                Some(said) => {
-                    printer.print(said)?;
+            _ = polls.tick(), if !is_over => true,
+            entry = tails.next() => match entry {
+                Some(entry) => {
+                    printer.print(entry)?;
                     false
                 }
-                None if is_over => return printer.end(),
+                None if is_over => return printer.flush(),
                 None => {
-                    looks.tick().await;
+                    polls.tick().await;
                     true
                 }
             },
@@ -141,7 +141,7 @@ async fn follow(
                         tails.read(tail, worker);
                     }
                 }
-                tails.look(&details, worker);
+                tails.refresh(&details, worker);
                 is_over = matches!(details.status.as_str(), "complete" | "failed");
             }
             Err(AskError::Failed(failure)) if failure.kind == FailureKind::NotFound => is_over = true,
@@ -153,28 +153,30 @@ async fn follow(
 /// The set of task logs that are being read.
 struct Tails {
     kind: Kind,
-    goes_on: bool,
+    should_follow: bool,
     /// The offset at which to resume each current task's log. `None` while the log is being read, and after
     /// it has ended.
-    known: BTreeMap<(NodeId, TaskId), Option<u64>>,
-    reading: JoinSet<Tail>,
-    tell: mpsc::Sender<Said>,
-    said: mpsc::Receiver<Said>,
+    offsets: BTreeMap<(NodeId, TaskId), Option<u64>>,
+    readers: JoinSet<Tail>,
+    sender: mpsc::Sender<LogEntry>,
+    receiver: mpsc::Receiver<LogEntry>,
 }
 
 impl Tails {
-    fn new(kind: Kind, goes_on: bool) -> Self {
-        let (tell, said) = mpsc::channel(SAID_MAX);
-        Self { kind, goes_on, known: BTreeMap::new(), reading: JoinSet::new(), tell, said }
+    fn new(kind: Kind, should_follow: bool) -> Self {
+        let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
+        Self { kind, should_follow, offsets: BTreeMap::new(), readers: JoinSet::new(), sender, receiver }
     }
 
     /// Starts a reader for each current task whose log is neither being read nor finished.
-    fn look(&mut self, details: &JobDetails, worker: impl Fn(&NodeId) -> WorkerHandle) {
+    fn refresh(&mut self, details: &JobDetails, worker: impl Fn(&NodeId) -> WorkerHandle) {
         let task = |record: &InstanceRecord| Some((record.place.as_ref()?.node.clone(), Jobs::task(record)?));
         let present: BTreeSet<_> = details.instances.iter().filter_map(task).collect();
-        self.known.retain(|known, _| present.contains(known));
-        for (record, (node, task)) in details.instances.iter().filter_map(|one| Some((one, task(one)?))) {
-            let from = self.known.entry((node.clone(), task.clone())).or_insert(Some(0));
+        self.offsets.retain(|key, _| present.contains(key));
+        for (record, (node, task)) in
+            details.instances.iter().filter_map(|instance| Some((instance, task(instance)?)))
+        {
+            let from = self.offsets.entry((node.clone(), task.clone())).or_insert(Some(0));
             if let Some(from) = from.take() {
                 let tail = Tail { instance: record.instance.to_string(), node: node.clone(), task, from };
                 self.read(tail, &worker);
@@ -184,23 +186,23 @@ impl Tails {
 
     fn read(&mut self, tail: Tail, worker: impl Fn(&NodeId) -> WorkerHandle) {
         let worker = worker(&tail.node);
-        self.reading.spawn(tail.read(self.kind, worker, self.goes_on, self.tell.clone()));
+        self.readers.spawn(tail.read(self.kind, worker, self.should_follow, self.sender.clone()));
     }
 
     /// Returns the next log entry, or `None` once no log is being read.
-    async fn next(&mut self) -> Option<Said> {
+    async fn next(&mut self) -> Option<LogEntry> {
         loop {
             tokio::select! {
                 biased;
-                Some(said) = self.said.recv() => return Some(said),
-                ended = self.reading.join_next() => match ended {
+                Some(entry) = self.receiver.recv() => return Some(entry),
+                ended = self.readers.join_next() => match ended {
                     // Everything that the reader has read is already in the channel, and is returned first.
                     Some(Ok(Tail { node, task, from, .. })) if from < u64::MAX => {
                         // A task that is no longer in the map has been replaced by a newer attempt.
-                        self.known.entry((node, task)).and_modify(|known| *known = Some(from));
+                        self.offsets.entry((node, task)).and_modify(|known| *known = Some(from));
                     }
                     Some(_) => {}
-                    None => return self.said.try_recv().ok(),
+                    None => return self.receiver.try_recv().ok(),
                 },
             }
         }
@@ -219,24 +221,24 @@ struct Printer {
 }
 
 impl Printer {
-    fn print(&mut self, said: Said) -> Result<(), Failure> {
-        let Said { instance, node, task, told } = said;
-        if matches!(told, Told::Failed(_)) && !self.unreadable.insert(instance.clone()) {
+    fn print(&mut self, entry: LogEntry) -> Result<(), Failure> {
+        let LogEntry { instance, node, task, event } = entry;
+        if matches!(event, LogEvent::Failed(_)) && !self.unreadable.insert(instance.clone()) {
             return Ok(());
         }
         if self.format == Format::Json {
-            let mut form = json!({"instance": instance, "task": shown(&node, &task)});
-            match &told {
-                Told::Output(chunk) => add(&mut form, chunk_form(chunk)),
-                Told::Gap(gap) => add(&mut form, gap_form(*gap, &Why::Dropped)),
-                Told::Failed(words) => add(&mut form, json!({"error": words})),
-                Told::End => return Ok(()),
+            let mut view = json!({"instance": instance, "task": shown(&node, &task)});
+            match &event {
+                LogEvent::Output(chunk) => add(&mut view, chunk_form(chunk)),
+                LogEvent::Gap(gap) => add(&mut view, gap_form(*gap, &Why::Dropped)),
+                LogEvent::Failed(message) => add(&mut view, json!({"error": message})),
+                LogEvent::End => return Ok(()),
             }
-            return print_json_while_read(&form);
+            return print_json_while_read(&view);
         }
         let instance = crate::output::instance_name(&self.job, instance);
-        match told {
-            Told::Output(chunk) => {
+        match event {
+            LogEvent::Output(chunk) => {
                 let (_, lines) =
                     self.lines.entry((node, task)).or_insert_with(|| (instance.clone(), Lines::default()));
                 lines.add(&chunk.bytes);
@@ -244,17 +246,17 @@ impl Printer {
                     write(&instance, &line, self.raw)?;
                 }
             }
-            Told::Gap(gap) => {
+            LogEvent::Gap(gap) => {
                 let missing = gap.to.saturating_sub(gap.from);
-                say!("phalanx: {missing} bytes of output from {instance} are no longer in its log");
+                errln!("phalanx: {missing} bytes of output from {instance} are no longer in its log");
             }
-            Told::End => {
+            LogEvent::End => {
                 if let Some((instance, lines)) = self.lines.remove(&(node, task)) {
                     write_rest(&instance, lines, self.raw)?;
                 }
             }
-            Told::Failed(words) => {
-                say!("phalanx: cannot read the log of {instance} on {node}: {words}")
+            LogEvent::Failed(message) => {
+                errln!("phalanx: cannot read the log of {instance} on {node}: {message}")
             }
         }
         Ok(())
@@ -262,14 +264,14 @@ impl Printer {
 
     /// Prints the open logs up to their current end.
     async fn print_all(&mut self, tails: &mut Tails) -> Result<(), Failure> {
-        while let Some(said) = tails.next().await {
-            self.print(said)?;
+        while let Some(entry) = tails.next().await {
+            self.print(entry)?;
         }
-        self.end()
+        self.flush()
     }
 
     /// Prints the remaining incomplete lines.
-    fn end(&mut self) -> Result<(), Failure> {
+    fn flush(&mut self) -> Result<(), Failure> {
         std::mem::take(&mut self.lines)
             .into_values()
             .try_for_each(|(instance, lines)| write_rest(&instance, lines, self.raw))

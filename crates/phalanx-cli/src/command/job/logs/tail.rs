@@ -45,14 +45,14 @@ pub(super) struct Tail {
 }
 
 /// An event read from a task's log, with the task that it belongs to.
-pub(super) struct Said {
+pub(super) struct LogEntry {
     pub(super) instance: String,
     pub(super) node: NodeId,
     pub(super) task: TaskId,
-    pub(super) told: Told,
+    pub(super) event: LogEvent,
 }
 
-pub(super) enum Told {
+pub(super) enum LogEvent {
     Output(Chunk),
     Gap(Gap),
     /// The task will write no more output.
@@ -75,35 +75,36 @@ impl Tail {
         mut self,
         kind: Kind,
         worker: WorkerHandle,
-        goes_on: bool,
-        tell: mpsc::Sender<Said>,
+        should_follow: bool,
+        sender: mpsc::Sender<LogEntry>,
     ) -> Self {
-        let (reader, wait) = (reader(&worker), if goes_on { PAGE_WAIT } else { Duration::ZERO });
+        let (reader, wait) = (reader(&worker), if should_follow { PAGE_WAIT } else { Duration::ZERO });
         loop {
             let page = match page(kind, &reader, &self.task, self.from, wait).await {
                 Ok(Some(page)) => page,
                 // The log does not exist yet, or no longer exists.
                 Ok(None) => return self,
                 Err(failure) => {
-                    let _ = tell.send(self.said(Told::Failed(failure.to_string()))).await;
+                    let _ = sender.send(self.entry(LogEvent::Failed(failure.to_string()))).await;
                     return self;
                 }
             };
-            let told = page.gap.map(Told::Gap).into_iter().chain(page.chunks.into_iter().map(Told::Output));
-            for told in told.chain(page.is_last.then_some(Told::End)) {
+            let event =
+                page.gap.map(LogEvent::Gap).into_iter().chain(page.chunks.into_iter().map(LogEvent::Output));
+            for event in event.chain(page.is_last.then_some(LogEvent::End)) {
                 // The send fails only if the command is exiting.
-                let _ = tell.send(self.said(told)).await;
+                let _ = sender.send(self.entry(event)).await;
             }
             let is_empty = page.next == self.from;
             self.from = if page.is_last { u64::MAX } else { page.next };
-            if page.is_last || is_empty && !goes_on {
+            if page.is_last || is_empty && !should_follow {
                 return self;
             }
         }
     }
 
-    fn said(&self, told: Told) -> Said {
-        Said { instance: self.instance.clone(), node: self.node.clone(), task: self.task.clone(), told }
+    fn entry(&self, event: LogEvent) -> LogEntry {
+        LogEntry { instance: self.instance.clone(), node: self.node.clone(), task: self.task.clone(), event }
     }
 }
 

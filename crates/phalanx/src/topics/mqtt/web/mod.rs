@@ -14,13 +14,13 @@ use tokio::io::AsyncWriteExt;
 use tokio::time::{Duration, timeout};
 
 pub use origin::{WebOrigin, WebOriginError};
-use origin::{is_certain, is_own};
+use origin::{is_rebinding_safe, is_same_host};
 
 /// The WebSocket subprotocol for MQTT (MQTT 5, section 6).
 const PROTOCOL: &str = "mqtt";
 
 /// How long a refused client may take to read the refusal.
-const REFUSED_WITHIN: Duration = Duration::from_secs(2);
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The first byte of an MQTT CONNECT packet, followed by that of a TLS handshake.
 const CONNECT: u8 = 0x10;
@@ -39,26 +39,26 @@ pub(super) struct Web {
 struct Refusal {
     status: &'static str,
     /// The explanation for the response body and the log.
-    words: &'static str,
+    message: &'static str,
 }
 
 const NO_PAGE: Refusal = Refusal {
     status: "426 Upgrade Required",
-    words: "There is no page here: this port is for MQTT clients that connect over WebSocket.\n",
+    message: "There is no page here: this port is for MQTT clients that connect over WebSocket.\n",
 };
 const VERSION: Refusal =
-    Refusal { status: "426 Upgrade Required", words: "Use WebSocket version 13 (RFC 6455).\n" };
+    Refusal { status: "426 Upgrade Required", message: "Use WebSocket version 13 (RFC 6455).\n" };
 const TOO_LONG: Refusal = Refusal {
     status: "431 Request Header Fields Too Large",
-    words: "The request exceeds 16 KiB or 100 lines: send fewer cookies to this host.\n",
+    message: "The request exceeds 16 KiB or 100 lines: send fewer cookies to this host.\n",
 };
 const NO_PROTOCOL: Refusal = Refusal {
     status: "400 Bad Request",
-    words: "Request the WebSocket subprotocol \"mqtt\", which covers MQTT 3.1.1 and 5.\n",
+    message: "Request the WebSocket subprotocol \"mqtt\", which covers MQTT 3.1.1 and 5.\n",
 };
 const FOREIGN: Refusal = Refusal {
     status: "403 Forbidden",
-    words: "Pages from this origin may not connect: allow it with mqtt-websocket-origins or \
+    message: "Pages from this origin may not connect: allow it with mqtt-websocket-origins or \
          Mqtt::allow_origin.\n",
 };
 
@@ -79,9 +79,9 @@ impl Web {
                 }
             },
             Err(UpgradeError::Lost(error)) => return Err(error),
-            Err(UpgradeError::NotHttp(begin)) => {
-                tracing::info!(%address, "refused a client on the WebSocket port: {}", instead(&begin));
-                return part(stream, &answer_without_http(&begin)).await;
+            Err(UpgradeError::NotHttp(prefix)) => {
+                tracing::info!(%address, "refused a client on the WebSocket port: {}", diagnose(&prefix));
+                return refuse(stream, &answer_without_http(&prefix)).await;
             }
             Err(UpgradeError::Version) => VERSION,
             Err(UpgradeError::TooLong) => TOO_LONG,
@@ -91,9 +91,9 @@ impl Web {
         // them.
         if refusal != NO_PAGE {
             let origin = origin.as_deref().unwrap_or_default().escape_debug();
-            tracing::info!(%address, %origin, "refused a WebSocket client: {}", refusal.words.trim_end());
+            tracing::info!(%address, %origin, "refused a WebSocket client: {}", refusal.message.trim_end());
         }
-        part(stream, upgrade_refusal(refusal.status, refusal.words).as_bytes()).await
+        refuse(stream, upgrade_refusal(refusal.status, refusal.message).as_bytes()).await
     }
 
     /// Returns the refusal for a request that must not be upgraded.
@@ -105,14 +105,14 @@ impl Web {
         let origin = request.origin.as_deref()?;
         let host = request.host.as_deref().unwrap_or_default();
         let is_allowed = self.origins.iter().any(|allowed| allowed.to_string() == origin)
-            || is_own(origin, host) && (!self.is_open || is_certain(host));
+            || is_same_host(origin, host) && (!self.is_open || is_rebinding_safe(host));
         (!is_allowed).then_some(FOREIGN)
     }
 }
 
 /// Returns a diagnosis for a client whose first bytes are not HTTP.
-fn instead(begin: &[u8]) -> &'static str {
-    match begin.first() {
+fn diagnose(prefix: &[u8]) -> &'static str {
+    match prefix.first() {
         Some(&CONNECT) => {
             "it speaks MQTT without WebSocket; point it at the `mqtt` port, or make it use WebSocket"
         }
@@ -124,8 +124,8 @@ fn instead(begin: &[u8]) -> &'static str {
 }
 
 /// Returns a CONNACK that refuses a plain MQTT client, or no bytes if its CONNECT is incomplete.
-fn answer_without_http(begin: &[u8]) -> Bytes {
-    match Decoder::new().decode(&mut BytesMut::from(begin)) {
+fn answer_without_http(prefix: &[u8]) -> Bytes {
+    match Decoder::new().decode(&mut BytesMut::from(prefix)) {
         Ok(Some(Packet::Connect(connect))) => Clients::refusal(&connect, Refused::Unavailable),
         _ => Bytes::new(),
     }
@@ -133,13 +133,13 @@ fn answer_without_http(begin: &[u8]) -> Bytes {
 
 /// Sends the refusal and reads until the client closes. Closing a socket with unread data resets it, which
 /// could discard the refusal.
-async fn part(mut stream: Box<dyn ByteStream>, words: &[u8]) -> io::Result<Box<dyn ByteStream>> {
-    let parting = async {
-        stream.write_all(words).await?;
+async fn refuse(mut stream: Box<dyn ByteStream>, response: &[u8]) -> io::Result<Box<dyn ByteStream>> {
+    let closing = async {
+        stream.write_all(response).await?;
         stream.shutdown().await?;
         tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
     };
     // The connection is closed even if the client does not read the refusal.
-    let _ = timeout(REFUSED_WITHIN, parting).await;
+    let _ = timeout(REFUSAL_TIMEOUT, closing).await;
     Err(io::ErrorKind::PermissionDenied.into())
 }

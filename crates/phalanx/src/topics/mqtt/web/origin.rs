@@ -24,35 +24,35 @@ impl FromStr for WebOrigin {
     type Err = WebOriginError;
 
     fn from_str(text: &str) -> Result<Self, WebOriginError> {
-        let wrong = |why| Err(WebOriginError { why });
+        let invalid = |why| Err(WebOriginError { why });
         // Chromium sends `file://` for local files.
         if matches!(text, "null" | "file://") {
             return Ok(Self(text.to_owned()));
         }
         let text = text.to_ascii_lowercase();
-        let Some((scheme, host)) = text.split_once("://") else { return wrong("it has no scheme") };
+        let Some((scheme, host)) = text.split_once("://") else { return invalid("it has no scheme") };
         // Allow the trailing slash that browsers show in the address bar.
         let host = host.strip_suffix('/').unwrap_or(host);
         if scheme.is_empty()
             || !scheme.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte))
         {
-            return wrong("the scheme is not valid");
+            return invalid("the scheme is not valid");
         }
         if !host.is_ascii() {
-            return wrong("the host must be in Punycode (xn--), as browsers send it");
+            return invalid("the host must be in Punycode (xn--), as browsers send it");
         }
         if host.contains(['/', '?', '#']) {
-            return wrong("it must not have a path");
+            return invalid("it must not have a path");
         }
         let (name, port) = split(host);
         let is_letter = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
         let is_host =
             name.starts_with('[') && is_numeric(name) || !name.is_empty() && name.bytes().all(is_letter);
         if !is_host || port.is_some_and(|port| port.parse::<u16>().is_err()) {
-            return wrong("the host or port is not valid");
+            return invalid("the host or port is not valid");
         }
-        let is_usual = matches!((scheme, port), ("http", Some("80")) | ("https", Some("443")));
-        Ok(Self(format!("{scheme}://{}", if is_usual { name } else { host })))
+        let is_default_port = matches!((scheme, port), ("http", Some("80")) | ("https", Some("443")));
+        Ok(Self(format!("{scheme}://{}", if is_default_port { name } else { host })))
     }
 }
 
@@ -78,13 +78,13 @@ fn is_numeric(host: &str) -> bool {
 
 /// Returns whether a page comes from the same host and port that it connects to, as behind a proxy that
 /// serves both. The scheme is ignored, because non-browser clients always send `https`.
-pub(super) fn is_own(origin: &str, host: &str) -> bool {
-    origin.split_once("://").is_some_and(|(_, of_page)| of_page.eq_ignore_ascii_case(host))
+pub(super) fn is_same_host(origin: &str, host: &str) -> bool {
+    origin.split_once("://").is_some_and(|(_, page_host)| page_host.eq_ignore_ascii_case(host))
 }
 
 /// Returns whether a host is safe from DNS rebinding. Any name other than `localhost` can be pointed at this
 /// machine by its owner.
-pub(super) fn is_certain(host: &str) -> bool {
+pub(super) fn is_rebinding_safe(host: &str) -> bool {
     is_numeric(host) || split(host).0.eq_ignore_ascii_case("localhost")
 }
 
@@ -93,8 +93,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn origins_are_read_as_people_write_and_browsers_say_them() {
-        for (text, said) in [
+    fn origins_are_normalized_to_browser_format() {
+        for (text, normalized) in [
             ("https://board.example.net", "https://board.example.net"),
             ("HTTPS://Board.example.net:443/", "https://board.example.net"),
             ("http://localhost:5173", "http://localhost:5173"),
@@ -106,7 +106,7 @@ mod tests {
         ] {
             assert_eq!(
                 text.parse::<WebOrigin>().map(|origin| origin.to_string()).as_deref(),
-                Ok(said),
+                Ok(normalized),
                 "{text}"
             );
         }
@@ -126,13 +126,13 @@ mod tests {
     }
 
     #[test]
-    fn only_addresses_mean_the_same_for_all() {
+    fn only_addresses_and_localhost_are_rebinding_safe() {
         for host in ["127.0.0.1:8083", "127.0.0.1", "[::1]:8083", "[::1]", "localhost", "LocalHost:80"] {
-            assert!(is_certain(host), "{host}");
+            assert!(is_rebinding_safe(host), "{host}");
         }
         for host in ["", "evil.example:8083", "localhost.evil.example", "127.0.0.1.evil.example", "1.evil:80"]
         {
-            assert!(!is_certain(host), "{host}");
+            assert!(!is_rebinding_safe(host), "{host}");
         }
     }
 }

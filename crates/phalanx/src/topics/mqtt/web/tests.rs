@@ -7,10 +7,10 @@ use super::super::tests::{control, loopback};
 use super::*;
 use crate::Mqtt;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An MQTT 3.1.1 CONNECT packet with an empty client ID.
-const INTRODUCTION: &[u8] = b"\x10\x0c\0\x04MQTT\x04\x02\0\x3c\0\0";
+const CONNECT_PACKET: &[u8] = b"\x10\x0c\0\x04MQTT\x04\x02\0\x3c\0\0";
 const ACCEPTED: &[u8] = b"\x82\x04\x20\x02\0\0";
 
 /// Returns a browser's upgrade request with additional header lines.
@@ -32,10 +32,10 @@ fn frame(first: u8, content: &[u8]) -> Vec<u8> {
 }
 
 /// Returns the response of a listener that allows the origin `https://a.example`.
-async fn answer(is_open: bool, said: &[u8]) -> String {
+async fn answer(is_open: bool, input: &[u8]) -> String {
     let web = Web { origins: vec!["https://a.example".parse().unwrap()], is_open };
     let (mut client, server) = duplex(64 << 10);
-    client.write_all(said).await.unwrap();
+    client.write_all(input).await.unwrap();
     client.shutdown().await.unwrap();
     drop(web.accept(Box::new(server), loopback()).await);
     let mut answer = Vec::new();
@@ -44,27 +44,30 @@ async fn answer(is_open: bool, said: &[u8]) -> String {
 }
 
 #[tokio::test]
-async fn who_does_not_ask_for_mqtt_reads_what_to_do() {
+async fn non_mqtt_request_gets_helpful_refusal() {
     let long = format!("Cookie: {}", "a".repeat(17_000));
-    for (said, status, words) in [
+    for (input, status, message) in [
         (&b"GET / HTTP/1.1\r\nHost: a\r\n\r\n"[..], "426 Upgrade Required", "There is no page here"),
         (b"POST /mqtt HTTP/1.1\r\nContent-Length: 4\r\n\r\nmore", "426 Upgrade Required", "There is no page"),
         (&request(&[]), "400 Bad Request", "Request the WebSocket subprotocol \"mqtt\""),
         (&request(&["Sec-WebSocket-Protocol: mqttv3.1"]), "400 Bad Request", "which covers MQTT 3.1.1 and 5"),
         (&request(&[&long]), "431 Request Header Fields Too Large", "send fewer cookies"),
     ] {
-        let answer = answer(true, said).await;
-        assert!(answer.starts_with(&format!("HTTP/1.1 {status}\r\n")) && answer.contains(words), "{answer}");
+        let answer = answer(true, input).await;
+        assert!(
+            answer.starts_with(&format!("HTTP/1.1 {status}\r\n")) && answer.contains(message),
+            "{answer}"
+        );
     }
     // Plain MQTT 3.1.1 can only be refused with "server unavailable".
-    assert_eq!(answer(true, INTRODUCTION).await, " \u{2}\0\u{3}");
+    assert_eq!(answer(true, CONNECT_PACKET).await, " \u{2}\0\u{3}");
     assert_eq!(answer(true, b"\x16\x03\x01").await, "");
 }
 
 #[tokio::test]
-async fn pages_of_other_sites_are_refused() {
-    let board = "Host: board.example:8083";
-    for (is_open, origin, host, is_let_in) in [
+async fn pages_from_other_origins_are_refused() {
+    let named_host = "Host: board.example:8083";
+    for (is_open, origin, host, is_admitted) in [
         (true, "", "", true),
         (true, "Origin: https://a.example", "", true),
         (true, "Origin: https://a.example.net", "", false),
@@ -75,19 +78,19 @@ async fn pages_of_other_sites_are_refused() {
         (true, "Origin: https://127.0.0.1:8083", "", true),
         // A same-host page is not trusted on an open listener, because its name could be rebound to this
         // machine.
-        (true, "Origin: http://board.example:8083", board, false),
-        (false, "Origin: http://board.example:8083", board, true),
-        (false, "Origin: http://board.example", board, false),
+        (true, "Origin: http://board.example:8083", named_host, false),
+        (false, "Origin: http://board.example:8083", named_host, true),
+        (false, "Origin: http://board.example", named_host, false),
     ] {
         let lines = ["Sec-WebSocket-Protocol: mqtt", origin];
         let lines = lines.into_iter().filter(|line| !line.is_empty()).collect::<Vec<_>>();
-        let mut said = String::from_utf8(request(&lines)).unwrap();
+        let mut input = String::from_utf8(request(&lines)).unwrap();
         if !host.is_empty() {
-            said = said.replace("Host: 127.0.0.1:8083", host);
+            input = input.replace("Host: 127.0.0.1:8083", host);
         }
-        let answer = answer(is_open, said.as_bytes()).await;
-        let expected = if is_let_in { "HTTP/1.1 101 " } else { "HTTP/1.1 403 " };
-        assert!(answer.starts_with(expected), "{said}{answer}");
+        let answer = answer(is_open, input.as_bytes()).await;
+        let expected = if is_admitted { "HTTP/1.1 101 " } else { "HTTP/1.1 403 " };
+        assert!(answer.starts_with(expected), "{input}{answer}");
     }
 }
 
@@ -104,52 +107,52 @@ async fn client(address: SocketAddr, frames: &[u8]) -> TcpStream {
     client
 }
 
-async fn hears(client: &mut TcpStream, expected: &[u8]) {
+async fn expect_bytes(client: &mut TcpStream, expected: &[u8]) {
     let mut read = vec![0; expected.len()];
-    timeout(PATIENCE, client.read_exact(&mut read)).await.expect("a response should arrive").unwrap();
+    timeout(TIMEOUT, client.read_exact(&mut read)).await.expect("a response should arrive").unwrap();
     assert_eq!(read, expected, "{}", read.escape_ascii());
 }
 
 #[tokio::test]
-async fn who_breaks_the_rules_is_told_and_no_other_client_feels_it() {
+async fn protocol_violation_closes_only_the_offending_client() {
     let control = control().await;
     let address = control.topics().listen_mqtt(Mqtt::tcp(loopback()).websocket().open()).await.unwrap();
     // CONNECT is split across three frames, with a ping in between.
-    let [begin, rest] = [&INTRODUCTION[..1], &INTRODUCTION[1..]];
+    let [begin, rest] = [&CONNECT_PACKET[..1], &CONNECT_PACKET[1..]];
     let pieces = [frame(0x02, begin), frame(0x89, b"hi"), frame(0x00, b""), frame(0x80, rest)].concat();
     let mut good = client(address, &pieces).await;
-    hears(&mut good, b"\x8a\x02hi").await;
-    hears(&mut good, ACCEPTED).await;
+    expect_bytes(&mut good, b"\x8a\x02hi").await;
+    expect_bytes(&mut good, ACCEPTED).await;
 
     // One client goes idle, and another never finishes its request.
-    let _silent = client(address, &[]).await;
+    let _idle = client(address, &[]).await;
     let mut slow = TcpStream::connect(address).await.unwrap();
     slow.write_all(b"GET /mqtt HTTP/1.1\r\n").await.unwrap();
-    let introduced = frame(0x82, INTRODUCTION);
+    let connect = frame(0x82, CONNECT_PACKET);
     let huge = b"\x82\xff\x40\0\0\0\0\0\0\0\0\0\0\0\xc0\0\xc0\0";
-    for (first, bad, told) in [
+    for (first, bad, expected) in [
         (&[][..], &b"\x81\x82\0\0\0\0hi"[..], &b"\x88\x1e\x03\xebsend binary frames, not text"[..]),
-        (&introduced, b"\x81\x82\0\0\0\0hi", b"\x88\x1e\x03\xebsend binary frames, not text"),
-        (&introduced, b"\x82\x02\xc0\0", b"\x88\x21\x03\xeaa client has to mask its frames"),
-        (&introduced, b"\x88\x82\0\0\0\0\x03\xe9", b"\x88\x02\x03\xe9"),
+        (&connect, b"\x81\x82\0\0\0\0hi", b"\x88\x1e\x03\xebsend binary frames, not text"),
+        (&connect, b"\x82\x02\xc0\0", b"\x88\x21\x03\xeaa client has to mask its frames"),
+        (&connect, b"\x88\x82\0\0\0\0\x03\xe9", b"\x88\x02\x03\xe9"),
         // A frame of any size is processed as it arrives: here, two MQTT pings.
-        (&introduced, huge, b"\x82\x04\xd0\0\xd0\0"),
+        (&connect, huge, b"\x82\x04\xd0\0\xd0\0"),
     ] {
         let mut client = client(address, first).await;
         if !first.is_empty() {
-            hears(&mut client, ACCEPTED).await;
+            expect_bytes(&mut client, ACCEPTED).await;
         }
         client.write_all(bad).await.unwrap();
-        hears(&mut client, told).await;
-        if told[0] == 0x88 {
-            let end = timeout(PATIENCE, client.read(&mut [0; 8])).await;
+        expect_bytes(&mut client, expected).await;
+        if expected[0] == 0x88 {
+            let end = timeout(TIMEOUT, client.read(&mut [0; 8])).await;
             assert_eq!(end.unwrap().unwrap(), 0, "the connection must be closed");
         }
     }
 
     good.write_all(&frame(0x82, b"\xc0\0")).await.unwrap();
-    hears(&mut good, b"\x82\x02\xd0\0").await;
+    expect_bytes(&mut good, b"\x82\x02\xd0\0").await;
     // An MQTT DISCONNECT also closes the WebSocket.
     good.write_all(&frame(0x82, b"\xe0\0")).await.unwrap();
-    hears(&mut good, b"\x88\x00").await;
+    expect_bytes(&mut good, b"\x88\x00").await;
 }

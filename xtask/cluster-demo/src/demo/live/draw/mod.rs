@@ -75,7 +75,7 @@ fn colour(control: &str) -> Color {
 
 fn heading(model: &Model) -> TextLine<'static> {
     let seconds = model.elapsed.as_secs();
-    let told = format!(
+    let summary = format!(
         "  {:02}:{:02}   {} tasks running   {} files, {:.1} MB compared   ",
         seconds / 60,
         seconds % 60,
@@ -86,7 +86,7 @@ fn heading(model: &Model) -> TextLine<'static> {
     let wrong = Style::new().fg(if model.mismatches == 0 { Color::Green } else { Color::Red });
     TextLine::from(vec![
         Span::styled("Phalanx", Style::new().add_modifier(Modifier::BOLD)),
-        Span::raw(told),
+        Span::raw(summary),
         Span::styled(format!("{} wrong", model.mismatches), wrong),
     ])
 }
@@ -162,9 +162,9 @@ fn draw_table(
     widths: [Constraint; 5],
     mut rows: Vec<Row<'static>>,
 ) {
-    let room = usize::from(area.height).saturating_sub(3);
-    if rows.len() > room {
-        let shown = room.saturating_sub(1);
+    let capacity = usize::from(area.height).saturating_sub(3);
+    if rows.len() > capacity {
+        let shown = capacity.saturating_sub(1);
         let hidden = rows.len() - shown;
         rows.truncate(shown);
         rows.push(Row::new([format!("…{hidden} more")]));
@@ -218,12 +218,12 @@ fn spark_height(latency_us: u64) -> u64 {
 /// Draws the most recent journal lines, newest last. Long lines are wrapped, and a word wider than the panel
 /// is truncated.
 fn draw_events(frame: &mut Frame<'_>, area: Rect, model: &Model) {
-    let block = Block::bordered().title(format!(" events {}", model.shown));
+    let block = Block::bordered().title(format!(" events {}", model.scenario_summary));
     let inner = block.inner(area);
     let (columns, rows) = (usize::from(inner.width).max(1), usize::from(inner.height));
     let mut lines: Vec<TextLine<'static>> = Vec::new();
     for line in model.lines.iter().rev() {
-        lines.extend(folded(line, columns).into_iter().rev());
+        lines.extend(wrapped(line, columns).into_iter().rev());
         if lines.len() >= rows {
             break;
         }
@@ -233,7 +233,7 @@ fn draw_events(frame: &mut Frame<'_>, area: Rect, model: &Model) {
     frame.render_widget(Paragraph::new(lines).block(block), area);
 }
 
-fn folded(line: &Line, columns: usize) -> Vec<TextLine<'static>> {
+fn wrapped(line: &Line, columns: usize) -> Vec<TextLine<'static>> {
     let style = Style::new().fg(match line.tone {
         Tone::Plain => Color::Reset,
         Tone::Good => Color::Green,

@@ -28,7 +28,7 @@ fn model() -> Model {
         files_done: 42,
         bytes_done: 2_500_000,
         mismatches: 0,
-        shown: "· job 3/3 · 40 wasm calls ".into(),
+        scenario_summary: "· job 3/3 · 40 wasm calls ".into(),
         seconds: vec![
             Second { at_s: 0, answered: 140, failed: 0, p50_us: 900, p99_us: 100 },
             Second { at_s: 1, answered: 150, failed: 7, p50_us: 1_200, p99_us: 10_000_000 },
@@ -65,7 +65,7 @@ fn has_row(rows: &[String], words: &[&str]) -> bool {
 }
 
 #[test]
-fn everything_of_the_model_is_on_the_smallest_screen() {
+fn model_fits_the_smallest_screen() {
     let rows = rows(&frame(&model(), 80, 24));
     let shown = |words: &[&str]| assert!(has_row(&rows, words), "{words:?} in\n{}", rows.join("\n"));
     shown(&["events · job 3/3 · 40 wasm calls"]);
@@ -82,13 +82,13 @@ fn everything_of_the_model_is_on_the_smallest_screen() {
 }
 
 #[test]
-fn a_wider_screen_names_the_owners() {
+fn wide_screen_shows_full_owner_names() {
     let rows = rows(&frame(&model(), 100, 30));
     assert!(has_row(&rows, &["worker-1   4713    ready         control-1  3"]), "{}", rows.join("\n"));
 }
 
 #[test]
-fn the_ring_is_divided_by_the_shares() {
+fn ring_bar_is_divided_by_shares() {
     let buffer = frame(&model(), 82, 24);
     let colour_at = |column| buffer[(column, 2)].fg;
     assert_eq!((colour_at(1), colour_at(20)), (colour("control-1"), colour("control-1")));
@@ -97,7 +97,7 @@ fn the_ring_is_divided_by_the_shares() {
 }
 
 #[test]
-fn rows_without_room_are_counted() {
+fn hidden_rows_are_counted() {
     let mut model = model();
     let one = model.workers[0].clone();
     model.workers =
@@ -109,27 +109,27 @@ fn rows_without_room_are_counted() {
 }
 
 #[test]
-fn a_small_terminal_is_told_so() {
+fn small_terminal_shows_a_warning() {
     let text = rows(&frame(&model(), 60, 12)).join(" ");
     assert!(text.contains("too small") && text.contains("60 × 12"), "{text}");
 }
 
 #[test]
-fn a_script_says_that_keys_do_nothing() {
+fn key_help_is_hidden_while_the_script_runs() {
     let scripted = Model { is_scripted: true, ..model() };
     let rows = rows(&frame(&scripted, 80, 24));
     assert!(has_row(&rows, &["running its script"]) && !has_row(&rows, &["kill control"]));
 }
 
 #[test]
-fn a_latency_is_as_high_as_its_decades() {
+fn sparkline_height_is_logarithmic() {
     assert_eq!((spark_height(0), spark_height(100)), (0, 0));
     assert_eq!(spark_height(1_000), 200);
     assert_eq!((spark_height(10_000_000), spark_height(u64::MAX)), (1_000, 1_000));
 }
 
 #[test]
-fn an_empty_model_is_drawn_too() {
+fn empty_model_can_be_drawn() {
     let rows = rows(&frame(&Model::default(), 120, 40));
     assert!(has_row(&rows, &["0 answered/s"]));
 }

@@ -1,0 +1,274 @@
+//! Polls a job until it is running, has ended, or has been removed, and reports its progress.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::ready;
+use futures_util::{StreamExt, stream};
+use phalanx::{
+    CallOptions, Count, InstanceRecord, InstanceState, JobName, JobSpec, JobState, Jobs, RestartWhen, Tag,
+};
+use phalanx_operator::forms::{ASKED_AT_ONCE_MAX, reason};
+use phalanx_operator::{AskError, Client, FailureKind, JobDetails};
+use serde_json::json;
+use tokio::time::{sleep, timeout};
+
+use crate::exit::{Exit, Failure};
+use crate::output::{Format, errors, print_json_line};
+
+/// Interval between polls of a job.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Timeout for a task health query, so that a lost worker does not delay the others.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Summarizes a job's instances by state, such as "2 running, 1 pending".
+fn state_counts(details: &JobDetails) -> String {
+    let mut counts: BTreeMap<InstanceState, usize> = BTreeMap::new();
+    details.instances.iter().for_each(|record| *counts.entry(record.state).or_default() += 1);
+    let counts: Vec<String> = counts.iter().map(|(state, count)| format!("{count} {state}")).collect();
+    if counts.is_empty() { "no instances".to_owned() } else { counts.join(", ") }
+}
+
+/// Returns whether every instance is running, or has succeeded with, the current task version, and no update
+/// is in progress.
+fn is_settled(details: &JobDetails) -> bool {
+    let spec = &details.spec;
+    let is_done = |record: &&InstanceRecord| {
+        record.state == InstanceState::Running && record.task_version == spec.task_version
+            || record.has_succeeded(spec)
+    };
+    let wanted = || details.instances.iter().filter(|record| record.is_wanted(spec));
+    let done = wanted().filter(is_done).count();
+    let live = details.instances.iter().filter(|record| record.state.is_live()).count();
+    match spec.count {
+        _ if spec.stopped => live == 0,
+        _ if matches!(details.status.as_str(), "updating" | "paused" | "unknown") => false,
+        // The instance list is truncated, but the status that the node reports covers all instances.
+        _ if details.more > 0 => matches!(details.status.as_str(), "placed" | "complete"),
+        Count::Exactly(count) => done == count as usize && live <= count as usize,
+        Count::PerNode => done > 0 && done == wanted().count(),
+    }
+}
+
+/// Returns the running attempts of the instances that have not already succeeded.
+fn running(details: &JobDetails) -> Vec<Tag> {
+    let is_new = |record: &&InstanceRecord| {
+        record.state == InstanceState::Running && !record.has_succeeded(&details.spec)
+    };
+    details.instances.iter().filter(is_new).map(InstanceRecord::tag).collect()
+}
+
+/// Counts the running tasks that have not passed their health check. Returns 0 if the job has no health
+/// check.
+async fn count_unhealthy(client: &Client, details: &JobDetails) -> Result<usize, Failure> {
+    if !details.spec.requirements.is_checked() {
+        return Ok(0);
+    }
+    let calls = client.calls().await?;
+    let running = details.instances.iter().filter(|record| record.state == InstanceState::Running);
+    let queries = running.map(|record| async {
+        let Some((place, task)) = record.place.as_ref().zip(Jobs::task(record)) else { return false };
+        let options = CallOptions { deadline: HEALTH_TIMEOUT, ..CallOptions::default() };
+        calls.worker(&place.node).with(options).task_health(&task).await == Ok(Some(true))
+    });
+    let responses = stream::iter(queries).buffer_unordered(ASKED_AT_ONCE_MAX);
+    Ok(responses.filter(|is_healthy| ready(!is_healthy)).count().await)
+}
+
+/// Describes how another command has changed the job since `applied`, if the job no longer runs that task.
+fn superseded(applied: &JobSpec, details: &JobDetails) -> Option<&'static str> {
+    let spec = &details.spec;
+    match (applied.stopped, spec.stopped) {
+        _ if details.status == "removing" => Some("removed"),
+        (false, true) => Some("stopped"),
+        (true, false) => Some("started"),
+        (false, false) if (&applied.class, &applied.body) != (&spec.class, &spec.body) => {
+            Some("changed to run a different task")
+        }
+        _ => None,
+    }
+}
+
+/// Returns an instance that has failed and will not restart, if there is one.
+fn failed_instance(details: &JobDetails) -> Option<&InstanceRecord> {
+    let spec = &details.spec;
+    details.instances.iter().find(|record| !spec.stopped && record.is_wanted(spec) && record.has_failed(spec))
+}
+
+/// Polls a job until it runs as `applied` specifies. Fails if another change supersedes that spec.
+pub(super) async fn until_settled(
+    client: &mut Client,
+    applied: &JobSpec,
+    limit: Duration,
+    format: Format,
+) -> Result<(), Failure> {
+    let name = &applied.name;
+    let (mut last_report, mut seen) = (String::new(), Vec::new());
+    let watching = async {
+        loop {
+            let details = client.job(name.clone()).await?;
+            if let Some(change) = superseded(applied, &details) {
+                return Err(Failure::failed(format!(
+                    "job {name} was {change} by another command while this one was waiting"
+                )));
+            }
+            let unhealthy = if is_settled(&details) { count_unhealthy(client, &details).await? } else { 0 };
+            let cause = match unhealthy {
+                0 => reason(client, &details).await?,
+                unhealthy => Some(format!(
+                    "waiting for the health check of {}",
+                    crate::output::plural(unhealthy, "task")
+                )),
+            };
+            if let Some(cause) = cause.as_ref().filter(|_| details.status == "paused") {
+                return Err(Failure::failed(format!(
+                    "{name}: {cause}; apply a corrected or the previous job file"
+                )));
+            }
+            report(
+                format,
+                &details,
+                cause.as_deref(),
+                unhealthy == 0 && is_settled(&details),
+                &mut last_report,
+            )?;
+            // A program that fails immediately also runs for a moment, so require the same attempts to be
+            // running at two consecutive polls.
+            let runs = running(&details);
+            if is_settled(&details) && unhealthy == 0 && (runs.is_empty() || runs == seen) {
+                return Ok(());
+            }
+            seen = runs;
+            if let Some(record) = failed_instance(&details) {
+                let cause = record.end().map(|end| end.reason.clone()).unwrap_or_default();
+                let message = format!(
+                    "{} failed and will not restart: {cause}",
+                    crate::output::attempt_name(record.tag())
+                );
+                return Err(Failure::failed(message));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    match timeout(limit, watching).await {
+        Ok(ended) => ended,
+        Err(_) => Err(timed_out(name, &last_report, limit)),
+    }
+}
+
+/// Polls a job until all of its instances have ended. Fails unless all have succeeded.
+pub(super) async fn until_ended(
+    client: &mut Client,
+    name: &JobName,
+    limit: Option<Duration>,
+    format: Format,
+) -> Result<(), Failure> {
+    let mut last_report = String::new();
+    let watching = async {
+        let mut details = client.job(name.clone()).await?;
+        loop {
+            let spec = &details.spec;
+            if spec.restart.when == RestartWhen::Always {
+                let message = format!(
+                    "job {name} always restarts, so it never ends: use `phalanx job apply --wait` \
+                     instead"
+                );
+                return Err(Failure::new(Exit::Usage, message));
+            }
+            // Compute the state locally: a node older than 0.1.13 never reports `failed`, and counts the
+            // results of earlier task versions.
+            let is_listed = details.more == 0 && details.status != "removing";
+            let computed = is_listed.then(|| JobState::of(spec, &details.instances, None));
+            let state = computed.map_or(details.status.as_str(), |state| state.as_str());
+            let is_complete = state == "complete" || spec.count == Count::Exactly(0) && state == "placed";
+            let cause = reason(client, &details).await?;
+            report(format, &details, cause.as_deref(), is_complete, &mut last_report)?;
+            let problem = match state {
+                _ if is_complete => return Ok(()),
+                "failed" => Some(format!("has failed: see `phalanx job logs {name}`")),
+                "stopping" | "stopped" => Some("was stopped".to_owned()),
+                "removing" => Some("was removed".to_owned()),
+                _ => None,
+            };
+            if let Some(problem) = problem {
+                return Err(Failure::failed(format!("job {name} {problem}")));
+            }
+            sleep(POLL_INTERVAL).await;
+            details = match client.job(name.clone()).await {
+                Err(AskError::Failed(failure)) if failure.kind == FailureKind::NotFound => {
+                    return Err(Failure::failed(format!("job {name} was removed")));
+                }
+                details => details?,
+            };
+        }
+    };
+    let Some(limit) = limit else { return watching.await };
+    timeout(limit, watching).await.unwrap_or_else(|_| Err(timed_out(name, &last_report, limit)))
+}
+
+fn timed_out(name: &JobName, progress: &str, limit: Duration) -> Failure {
+    let limit = humantime::format_duration(limit);
+    Failure::failed(format!(
+        "{progress}; timed out after {limit}, but the cluster keeps working on the job: see `phalanx \
+         job describe {name}`"
+    ))
+}
+
+/// Polls a removed job until it has disappeared from the cluster.
+pub(super) async fn until_gone(client: &mut Client, name: &JobName, limit: Duration) -> Result<(), Failure> {
+    let mut blocker = String::new();
+    let watching = async {
+        loop {
+            match client.job(name.clone()).await {
+                Err(AskError::Failed(failure)) if failure.kind == FailureKind::NotFound => return Ok(()),
+                result => blocker = removal_blocker(&result?),
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    match timeout(limit, watching).await {
+        Ok(ended) => ended,
+        Err(_) => Err(Failure::failed(format!("{name}: {blocker}"))),
+    }
+}
+
+/// Explains why a removed job has not disappeared yet.
+fn removal_blocker(details: &JobDetails) -> String {
+    let ended = details.instances.iter().flat_map(|record| &record.ended).filter(|ended| ended.may_run);
+    match ended.filter_map(|ended| ended.node.as_ref()).next() {
+        Some(node) => format!(
+            "one of its tasks may still be running on the lost worker {node}: bring the worker back, or \
+             run `phalanx node forget {node}` if it will not return"
+        ),
+        None => format!("its tasks are still stopping: {}", state_counts(details)),
+    }
+}
+
+/// Reports the job's progress, unless it is the same as `last_report`.
+fn report(
+    format: Format,
+    details: &JobDetails,
+    wait_reason: Option<&str>,
+    is_done: bool,
+    last_report: &mut String,
+) -> Result<(), Failure> {
+    let updating = (details.status == "updating").then_some("the update is in progress");
+    let cause = wait_reason.or(updating).map_or_else(String::new, |cause| format!(": {cause}"));
+    let message = format!("{}: {}{cause}", details.spec.name, state_counts(details));
+    if *last_report == message {
+        return Ok(());
+    }
+    *last_report = message;
+    match format {
+        Format::Json => {
+            let running = details.instances.iter().filter(|record| record.state == InstanceState::Running);
+            let view = json!({"name": details.spec.name.as_str(), "status": details.status, "running": running.count(), "waits": wait_reason});
+            print_json_line(&view)
+        }
+        Format::Table => {
+            errors::print_progress(last_report, is_done);
+            Ok(())
+        }
+    }
+}

@@ -1,0 +1,232 @@
+//! Anti-entropy between two replicas: finds missing entries by comparing sums, and copies them.
+
+mod transfer;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use phalanx_base::NodeId;
+
+use crate::cluster::{Cluster, NoAnswer, ask};
+use crate::entry::Entry;
+use crate::maintenance::{self, Reply, Request};
+use crate::name::ObjectName;
+use crate::probe::Probe;
+use crate::replica_set::{Orders, PlacesNumber, ReplicaState};
+use crate::shard::PartOf;
+use crate::store::Sum;
+use crate::wire::{CopyAnswer, CopyError, CopyQuestion, NAMES_MAX, SUMS_MAX};
+
+/// The number of minutes in a day.
+const DAY_MINUTES: u64 = 24 * 60;
+
+/// A minute that is later than the minute of any timestamp.
+const END_MINUTE: u64 = u64::MAX / 60_000 + 1;
+
+/// The maximum number of entries compared in one batch, unless a single minute has more.
+const BATCH_ENTRIES_MAX: u64 = 50_000;
+
+/// Limits on the entries in one minute of a shard, and on the sums of one replica. A reply that exceeds them
+/// is rejected as invalid.
+const ENTRIES_MAX: usize = 1 << 20;
+const REPLICA_SUMS_MAX: usize = 1 << 17;
+
+/// Merges adjacent minutes into ranges of a limited number of entries. Each range is compared as one batch.
+fn runs(minutes: &[(u64, u64)]) -> Vec<(u64, u64)> {
+    let (mut runs, mut entries) = (Vec::<(u64, u64)>::new(), 0_u64);
+    for (minute, count) in minutes {
+        entries = entries.saturating_add(*count);
+        match runs.last_mut() {
+            Some((_, end)) if *end == *minute && entries <= BATCH_ENTRIES_MAX => *end += 1,
+            _ => {
+                runs.push((*minute, minute + 1));
+                entries = *count;
+            }
+        }
+    }
+    runs
+}
+
+/// Asks a worker whether its replica of a shard is filling.
+///
+/// # Errors
+/// [`NoAnswer`] if the worker is unreachable.
+pub async fn is_filling(cluster: &dyn Cluster, worker: &NodeId, shard_id: &PartOf) -> Result<bool, NoAnswer> {
+    let request = CopyQuestion::Read { of: shard_id.clone(), names: vec![Probe::Shard.request()] };
+    let CopyAnswer::Read(found) = ask(cluster, worker, request).await? else {
+        return Err(NoAnswer::Unexpected);
+    };
+    let statuses = Probe::decode(found.first().ok_or(NoAnswer::Unexpected)?.as_ref())?;
+    Ok(statuses.into_iter().flatten().any(|status| status.state == ReplicaState::Filling))
+}
+
+/// The result of synchronizing one replica from another.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Given {
+    /// The number of entries that were copied to the receiver.
+    pub entries: u64,
+    /// The number of the replica set that both replicas knew during the comparison.
+    pub number: PlacesNumber,
+}
+
+/// A one-way synchronization between two replicas of a shard.
+pub struct Comparison {
+    cluster: Arc<dyn Cluster>,
+    shard_id: PartOf,
+    shard_config: Orders,
+    from: NodeId,
+    to: NodeId,
+    copied: u64,
+    /// The number of entries for which no replica had intact bytes.
+    skipped: u64,
+    /// Whether the receiver has the entries already and only needs their bytes.
+    is_healing: bool,
+}
+
+impl Comparison {
+    /// Prepares to copy missing entries from the worker `from` to the worker `to`.
+    #[must_use]
+    pub fn new(
+        cluster: Arc<dyn Cluster>,
+        shard_id: PartOf,
+        shard_config: Orders,
+        (from, to): (NodeId, NodeId),
+    ) -> Self {
+        Self { cluster, shard_id, shard_config, from, to, copied: 0, skipped: 0, is_healing: false }
+    }
+
+    /// Copies the entries that the receiver lacks from the source. Both workers persist the replica set
+    /// first, so that neither accepts a write that it does not allow. If the future is dropped, some entries
+    /// may already be copied.
+    ///
+    /// # Errors
+    /// [`NoAnswer`] if either worker fails; the entries copied so far remain. An object that is damaged at
+    /// the source is copied from another replica. If no replica has it intact, all other entries are copied
+    /// first, and the error is [`CopyError::Corrupt`].
+    pub async fn run(mut self) -> Result<Given, NoAnswer> {
+        // Skip entries that have expired or expire within a day: each replica deletes them on its own
+        // schedule.
+        let keep_minutes = self.shard_config.keep_ms.map(|keep_ms| keep_ms / 60_000);
+        let now = self.cluster.now_ms() / 60_000;
+        let begin = keep_minutes.map_or(0, |keep| (now + DAY_MINUTES).saturating_sub(keep).min(now));
+        for (day, _) in self.differing(begin, END_MINUTE, DAY_MINUTES).await? {
+            let minutes = self.differing(day.max(begin), day + DAY_MINUTES, 1).await?;
+            for minutes in runs(&minutes) {
+                let lacking = self.missing_entries(minutes).await?;
+                self.copy_entries(lacking).await?;
+            }
+        }
+        self.result()
+    }
+
+    /// Replaces the receiver's quarantined objects with intact bytes from any other replica.
+    ///
+    /// # Errors
+    /// Fails like [`run`](Self::run).
+    #[doc(hidden)]
+    pub async fn heal(mut self) -> Result<Given, NoAnswer> {
+        let request = Request::Damaged { of: self.shard_id.clone() };
+        let Some(Reply::Damaged(damaged)) =
+            maintenance::request(self.cluster.as_ref(), &self.to, request).await?
+        else {
+            return Err(NoAnswer::Unexpected);
+        };
+        self.is_healing = true;
+        self.copy_each(damaged).await?;
+        self.result()
+    }
+
+    fn result(&self) -> Result<Given, NoAnswer> {
+        match self.skipped {
+            0 => Ok(Given { entries: self.copied, number: self.shard_config.places.number }),
+            _ => Err(NoAnswer::Copy(CopyError::Corrupt)),
+        }
+    }
+
+    /// Finds the intervals of `step` minutes in which the source has entries and the receiver's sum differs.
+    /// Returns each interval's first minute and the source's entry count.
+    async fn differing(&self, begin: u64, end: u64, step: u64) -> Result<Vec<(u64, u64)>, NoAnswer> {
+        let (ours, theirs) = (self.sums(&self.from, begin, end, step), self.sums(&self.to, begin, end, step));
+        let (ours, theirs) = futures_util::future::try_join(ours, theirs).await?;
+        let differs = |(minute, sum): &(&u64, &(u64, u128))| theirs.get(minute) != Some(sum);
+        Ok(ours.iter().filter(differs).map(|(minute, (count, _))| (*minute, *count)).collect())
+    }
+
+    async fn sums(
+        &self,
+        worker: &NodeId,
+        mut begin: u64,
+        end: u64,
+        step: u64,
+    ) -> Result<BTreeMap<u64, (u64, u128)>, NoAnswer> {
+        let mut sums = BTreeMap::new();
+        loop {
+            let (shard_id, shard_config) = (self.shard_id.clone(), self.shard_config.clone());
+            let request =
+                CopyQuestion::Sums { of: shard_id, orders: shard_config, minutes: (begin, end), step };
+            let CopyAnswer::Sums(page, known) = ask(self.cluster.as_ref(), worker, request).await? else {
+                return Err(NoAnswer::Unexpected);
+            };
+            if known.places.number != self.shard_config.places.number {
+                // Another repair coordinator has changed the replica set. This one learns of it from the next
+                // report.
+                return Err(NoAnswer::Copy(CopyError::Busy));
+            }
+            if page.iter().any(|sum| sum.minute >= end) || sums.len() > REPLICA_SUMS_MAX {
+                return Err(NoAnswer::Unexpected);
+            }
+            let next = page.last().map(|last| last.minute + step);
+            let is_last_page = page.len() < SUMS_MAX;
+            sums.extend(page.into_iter().map(|Sum { minute, count, sum }| (minute, (count, sum))));
+            match next {
+                Some(next) if !is_last_page => begin = next,
+                _ => return Ok(sums),
+            }
+        }
+    }
+
+    /// Returns the entries in a range of minutes that the source has and the receiver lacks.
+    async fn missing_entries(&self, minutes: (u64, u64)) -> Result<Vec<(ObjectName, Entry)>, NoAnswer> {
+        let (ours, theirs) = (self.written_in(&self.from, minutes), self.written_in(&self.to, minutes));
+        let (mut ours, theirs) = futures_util::future::try_join(ours, theirs).await?;
+        ours.retain(|name, entry| theirs.get(name) != Some(entry));
+        Ok(ours.into_iter().collect())
+    }
+
+    async fn written_in(
+        &self,
+        worker: &NodeId,
+        minutes: (u64, u64),
+    ) -> Result<BTreeMap<ObjectName, Entry>, NoAnswer> {
+        let (mut written, mut after) = (BTreeMap::new(), None);
+        loop {
+            let request = CopyQuestion::WrittenIn { of: self.shard_id.clone(), minutes, after };
+            let CopyAnswer::WrittenIn(page) = ask(self.cluster.as_ref(), worker, request).await? else {
+                return Err(NoAnswer::Unexpected);
+            };
+            if written.len() > ENTRIES_MAX {
+                return Err(NoAnswer::Unexpected);
+            }
+            let is_last_page = page.len() < NAMES_MAX;
+            after = page.last().map(|(name, entry)| (entry.stamp, name.clone()));
+            written.extend(page);
+            if is_last_page {
+                return Ok(written);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn adjacent_minutes_are_merged_unless_they_have_many_entries() {
+        assert_eq!(runs(&[(1, 5), (2, 5), (4, 5)]), [(1, 3), (4, 5)]);
+        assert_eq!(
+            runs(&[(1, 40_000), (2, 40_000), (3, u64::MAX), (4, 1)]),
+            [(1, 2), (2, 3), (3, 4), (4, 5)]
+        );
+    }
+}

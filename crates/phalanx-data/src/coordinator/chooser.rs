@@ -1,0 +1,194 @@
+//! Chooses the worker for a new or moving replica.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use phalanx_base::{NodeId, NodeStatus};
+use phalanx_placement::{LabelPath, Metrics, Preferences, Ranking, Requirements, WorkerView, choose};
+
+use super::Keeper;
+use crate::policy::Policy;
+use crate::replica_set::Orders;
+
+/// The fraction of its capacity up to which rebalancing may fill a worker, unless the worker that it relieves
+/// is fuller.
+const SHARING_FULLNESS_MAX: f64 = 0.5;
+
+/// Chooses workers for the replicas of one set during one planning round.
+pub(super) struct WorkerChooser<'k> {
+    candidates: Vec<Candidate<'k>>,
+    requirements: Requirements,
+    preferences: Preferences,
+    spread: Option<LabelPath>,
+    /// The fewest replicas of this set that any worker allowed by the selector had when the round began.
+    least_share: usize,
+    random: u64,
+}
+
+/// A worker that may receive a replica.
+struct Candidate<'k> {
+    worker: &'k super::DataWorker,
+    metrics: Metrics,
+    /// The worker's free capacity in bytes.
+    free: u64,
+    /// The worker's number of replicas, including those assigned in this round.
+    replicas: u32,
+    /// The worker's number of replicas of this set.
+    share: usize,
+    bytes_max: u64,
+}
+
+impl Candidate<'_> {
+    /// Returns the used fraction of the worker's capacity after it has stored `bytes` more.
+    fn fullness(&self, bytes: u64) -> f64 {
+        1.0 - self.free.saturating_sub(bytes) as f64 / self.bytes_max.max(1) as f64
+    }
+}
+
+/// Whether a share is so far below another one that a replica should move. The margin keeps replicas from moving back and forth.
+fn is_far_below(share: usize, other: usize) -> bool {
+    (share + 1) * 4 < other * 3
+}
+
+impl<'k> WorkerChooser<'k> {
+    pub(super) fn new(
+        coordinator: &'k Keeper,
+        policy: &Policy,
+        shard_configs: &[Orders],
+        random: u64,
+    ) -> Self {
+        let mut shares: BTreeMap<&NodeId, usize> = BTreeMap::new();
+        for worker in shard_configs.iter().flat_map(|shard_config| &shard_config.places.present) {
+            *shares.entry(worker).or_default() += 1;
+        }
+        let may_store = |worker: &&super::DataWorker| {
+            worker.status == NodeStatus::Ready && !policy.avoided.contains(&worker.node)
+        };
+        let candidate = |worker: &'k super::DataWorker| {
+            let inventory = coordinator.inventories.get(&worker.node)?;
+            // Use the store's fullness: the machine's disk metric ignores the store's size limit.
+            let metrics = Metrics { disk: Some(inventory.fullness()), ..worker.metrics };
+            let replicas = u32::try_from(inventory.replicas.len()).unwrap_or(u32::MAX);
+            let share = shares.get(&worker.node).copied().unwrap_or_default();
+            Some(Candidate {
+                worker,
+                metrics,
+                free: inventory.free(),
+                replicas,
+                share,
+                bytes_max: inventory.bytes_max,
+            })
+        };
+        let preferences = Preferences::new(Ranking::LeastLoaded(policy.rank)).ranked(1);
+        let preferences = match &policy.spread {
+            // The first spread always fits, so this cannot fail.
+            Some(label) => preferences.clone().spread_over(label.clone(), None).unwrap_or(preferences),
+            None => preferences,
+        };
+        let candidates: Vec<_> =
+            coordinator.workers.values().filter(may_store).filter_map(candidate).collect();
+        let allowed = candidates.iter().filter(|it| policy.selector.matches(&it.worker.labels));
+        Self {
+            least_share: allowed.map(|it| it.share).min().unwrap_or_default(),
+            candidates,
+            spread: policy.spread.clone(),
+            requirements: Requirements { selector: policy.selector.clone(), ..Requirements::default() },
+            preferences,
+            random,
+        }
+    }
+
+    /// Returns the next pseudo-random number.
+    pub(super) fn next_random(&mut self) -> u64 {
+        self.random =
+            self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        self.random
+    }
+
+    /// Chooses the best worker with more than `bytes` free, excluding the workers in `present`, which already
+    /// hold the shard.
+    pub(super) fn next(&mut self, present: &BTreeSet<NodeId>, bytes: u64) -> Option<NodeId> {
+        let chosen = self.best(present, bytes, |_| true)?;
+        self.assign(&chosen, bytes);
+        Some(chosen)
+    }
+
+    /// Chooses a better worker for the replica on `worker`, if there is one. `others` hold the shard's other
+    /// replicas, and `before` is the replica set before this move.
+    pub(super) fn better(
+        &mut self,
+        worker: &NodeId,
+        others: &BTreeSet<NodeId>,
+        before: &BTreeSet<NodeId>,
+        bytes: u64,
+    ) -> Option<NodeId> {
+        let index = self.index(worker)?;
+        let spread = self.spread.clone();
+        let zone = |it: &Candidate<'k>| -> Option<&'k str> {
+            let worker: &'k super::DataWorker = it.worker;
+            spread.as_ref()?.values(&worker.labels).next()
+        };
+        let zones: Vec<_> =
+            others.iter().filter_map(|it| Some(zone(&self.candidates[self.index(it)?]))).collect();
+        let crowd = |it: &Candidate<'k>| match spread {
+            Some(_) => zones.iter().filter(|other| **other == zone(it)).count(),
+            None => 0,
+        };
+        let holder = &self.candidates[index];
+        let is_excluded = !self.requirements.selector.matches(&holder.worker.labels);
+        let (crowded, share) = (crowd(holder), holder.share);
+        let fullness_max = holder.fullness(0).max(SHARING_FULLNESS_MAX);
+        if !is_excluded && crowded == 0 && !is_far_below(self.least_share, share) {
+            return None;
+        }
+        let is_better = |it: &Candidate<'k>| {
+            let evens_out = is_far_below(it.share, share) && it.fullness(bytes) <= fullness_max;
+            // A worker without the label is not known to be in another zone.
+            let spreads = crowd(it) < crowded && zone(it).is_some();
+            let keeps_spread = crowd(it) <= crowded && (zone(it).is_some() || spread.is_none());
+            !before.contains(&it.worker.node) && (is_excluded || spreads || (keeps_spread && evens_out))
+        };
+        let chosen = self.best(others, bytes, is_better)?;
+        self.candidates[index].share = share.saturating_sub(1);
+        self.assign(&chosen, bytes);
+        Some(chosen)
+    }
+
+    /// Returns the number of the set's replicas on a worker.
+    pub(super) fn share(&self, worker: &NodeId) -> usize {
+        self.index(worker).map_or(0, |index| self.candidates[index].share)
+    }
+
+    /// Returns a worker's position among the candidates, which are sorted by name.
+    fn index(&self, worker: &NodeId) -> Option<usize> {
+        self.candidates.binary_search_by(|it| it.worker.node.cmp(worker)).ok()
+    }
+
+    fn assign(&mut self, worker: &NodeId, bytes: u64) {
+        if let Some(index) = self.index(worker) {
+            let candidate = &mut self.candidates[index];
+            candidate.replicas += 1;
+            candidate.share += 1;
+            candidate.free = candidate.free.saturating_sub(bytes);
+        }
+    }
+
+    fn best(
+        &mut self,
+        present: &BTreeSet<NodeId>,
+        bytes: u64,
+        is_eligible: impl Fn(&Candidate<'k>) -> bool,
+    ) -> Option<NodeId> {
+        let random = self.next_random();
+        let excluded = present.iter().cloned().collect();
+        let requirements = Requirements { excluded, ..self.requirements.clone() };
+        let fits =
+            |it: &&Candidate<'k>| (it.free > bytes && is_eligible(it)) || present.contains(&it.worker.node);
+        let views = self.candidates.iter().filter(fits).map(|it| WorkerView {
+            metrics: it.metrics,
+            tasks: it.replicas,
+            tasks_of_job: u32::from(present.contains(&it.worker.node)),
+            ..WorkerView::new(&it.worker.node, &it.worker.labels, it.worker.status)
+        });
+        Some(choose(&requirements, &self.preferences, views, random).ok()?.best().clone())
+    }
+}

@@ -1,0 +1,151 @@
+//! Record queries: one replica of each shard answers, and the results are merged.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use phalanx_base::NodeId;
+use phalanx_jobs::{AnyError, CallOptions};
+
+use super::RecordSet;
+use super::engine::{Engine, Records, RecordsQuery};
+use super::query_plan::{Candidate, QueryPlan};
+use crate::client::{DataError, Refusal, Replica, ShardView, Surveyor};
+use crate::cluster::options;
+use crate::replica_set::ReplicaState;
+use crate::shard::Part;
+
+/// How long to wait for the replicas beyond a read quorum. Each of them is a fallback if an engine fails.
+const STRAGGLER_WAIT: Duration = Duration::from_secs(1);
+
+/// The deadline of a query to one worker, which may have to build its engines first.
+const QUERY_DEADLINE: Duration = Duration::from_secs(60);
+
+/// The result of a query over a set's records.
+#[derive(Debug, Clone, PartialEq)]
+#[non_exhaustive]
+pub struct Answer<F> {
+    /// The merged result of all shards except the missing ones.
+    pub found: F,
+    /// The shards for which no in-sync replica answers, and why: their records are not in the answer.
+    pub missing: Vec<(Part, Vec<Refusal>)>,
+    /// The shards whose replicas differ at this moment, or are too few for a read quorum: some of their records may not be in the answer.
+    /// Every other shard that is not missing contributes all its acknowledged records.
+    pub behind: Vec<Part>,
+}
+
+impl<E: Engine> RecordSet<E> {
+    /// Queries the set's records. The result is not a snapshot: a later query may be answered by a replica
+    /// that is further behind.
+    ///
+    /// # Errors
+    /// [`DataError`] if the set is not known. Shards whose replicas do not answer are listed in
+    /// [`Answer::missing`] instead.
+    pub async fn query(&self, query: &E::Query) -> Result<Answer<E::Found>, DataError> {
+        let shards: Vec<Part> = Part::all().collect();
+        let views = Surveyor::new(&self.set).await?.survey(&shards, &BTreeMap::new(), STRAGGLER_WAIT).await;
+        let (mut replicas, mut behind, mut refused) = (Vec::new(), Vec::new(), BTreeMap::new());
+        for view in views {
+            let sums: BTreeSet<u128> = view.replicas.iter().map(|replica| replica.size.sum).collect();
+            if sums.len() > 1 || view.shortfall.is_some() {
+                behind.push(view.shard);
+            }
+            let is_empty = view.replicas.iter().all(|replica| replica.size.entries == 0);
+            if !is_empty || view.shortfall.is_some() {
+                replicas.push((view.shard, candidates(&view)));
+                refused.insert(view.shard, view.shortfall.unwrap_or_default());
+            }
+        }
+        let (mut plan, mut found) = (QueryPlan::new(replicas), Vec::new());
+        loop {
+            let next = plan.next();
+            if next.is_empty() {
+                break;
+            }
+            let requests = next.into_iter().map(|(worker, shards)| self.query_worker(worker, shards, query));
+            for (worker, shards, answer) in join_all(requests).await {
+                let missing = match answer {
+                    Ok((one, missing)) => {
+                        found.push(one);
+                        missing
+                    }
+                    Err(why) => shards.into_iter().map(|shard| (shard, why.clone())).collect(),
+                };
+                plan.handle_answer(&worker, &missing.iter().map(|(shard, _)| *shard).collect());
+                for (shard, why) in missing {
+                    refused.entry(shard).or_default().push(Refusal { worker: worker.clone(), why });
+                }
+            }
+        }
+        let missing =
+            plan.missing().map(|shard| (shard, refused.remove(&shard).unwrap_or_default())).collect();
+        Ok(Answer { found: E::merge(found), missing, behind })
+    }
+
+    /// Queries one worker's replicas of these shards. Returns the merged result, and the shards that failed.
+    async fn query_worker(
+        &self,
+        worker: NodeId,
+        shards: Vec<Part>,
+        query: &E::Query,
+    ) -> (NodeId, Vec<Part>, Result<(E::Found, Vec<(Part, String)>), String>) {
+        let request =
+            RecordsQuery { set: self.set.name().clone(), parts: shards.clone(), query: query.clone() };
+        let options = CallOptions { deadline: QUERY_DEADLINE, ..options() };
+        let handle = self.set.cluster().worker(&worker).with(options);
+        let answer = match handle.request::<Records<E>>(request).await {
+            Ok((found, missing)) => {
+                let stringify = |(shard, error): (Part, AnyError)| (shard, error.to_string());
+                Ok((found, missing.into_iter().map(stringify).collect()))
+            }
+            Err(error) => Err(error.to_string()),
+        };
+        (worker, shards, answer)
+    }
+}
+
+/// Returns the replicas that may answer for a shard. Empty replicas are excluded. A filling replica qualifies
+/// only if a read quorum answered and no replica has more entries.
+fn candidates(view: &ShardView) -> BTreeMap<NodeId, Candidate> {
+    let most = view.replicas.iter().map(|replica| replica.size.entries).max();
+    let replicas = view.replicas.iter().filter(|replica: &&Replica| {
+        let is_fullest = view.shortfall.is_none() && Some(replica.size.entries) == most;
+        replica.size.entries > 0 && (replica.state != ReplicaState::Filling || is_fullest)
+    });
+    replicas
+        .map(|replica| {
+            (replica.worker.clone(), Candidate { size: replica.size, is_present: replica.is_present })
+        })
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replica_set::ReplicaState::{Filling, InSync};
+    use crate::store::Size;
+    use crate::timestamp::Stamp;
+
+    fn chosen(replicas: &[(&str, ReplicaState, u64)], has_quorum: bool) -> Vec<String> {
+        let replica = |&(worker, state, entries): &(&str, ReplicaState, u64)| Replica {
+            worker: worker.parse().unwrap(),
+            state,
+            size: Size { entries, ..Size::default() },
+            is_present: true,
+        };
+        let view = ShardView {
+            shard: Part::try_from(0).unwrap(),
+            replicas: replicas.iter().map(replica).collect(),
+            shortfall: (!has_quorum).then(Vec::new),
+            floor: Stamp::ZERO,
+        };
+        candidates(&view).keys().map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn an_empty_or_half_filled_replica_never_answers() {
+        assert_eq!(chosen(&[("a", InSync, 0), ("b", Filling, 4), ("c", InSync, 9)], true), ["c"]);
+        assert_eq!(chosen(&[("a", Filling, 4), ("b", InSync, 2)], false), ["b"]);
+        assert!(chosen(&[("a", Filling, 4)], false).is_empty());
+    }
+}

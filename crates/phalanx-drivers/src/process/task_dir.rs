@@ -1,0 +1,139 @@
+//! The layout of a task's directory, which holds its log and exit status.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use phalanx_jobs::wire::TaskId;
+
+use super::protocol::{Ended, decode};
+use crate::private;
+
+/// The marker file that the worker creates when it abandons a running task. The supervisor then kills the
+/// program.
+const ABANDONED: &str = "abandoned";
+
+/// The socket on which the supervisor of a kept program waits for the worker's next process.
+const SOCKET: &str = "orders";
+
+/// The file that a supervisor keeps locked while it runs.
+const LOCK: &str = "lock";
+
+/// The file that holds the program's exit status.
+const END: &str = "end";
+
+/// The file that holds the reason why the program could not be started.
+const LAUNCH_ERROR: &str = "launch-error";
+
+/// The name prefix of task directories, which ensures that nothing else is ever removed.
+const PREFIX: &str = "task-";
+
+/// The size of the test write made before a program starts: one typical file system block.
+const SPACE_PROBE_BYTES: usize = 4 << 10;
+
+/// Returns the name of a task's directory.
+pub(super) fn name(task: &TaskId) -> String {
+    // Node names contain no path separators, and the prefix rules out `..`.
+    let caller = &task.0.caller;
+    format!("{PREFIX}{}-{}-{}", caller.node, caller.generation, task.0.sequence)
+}
+
+/// Returns the name and path of every task directory under `root`.
+pub(super) fn all(root: &Path) -> io::Result<Vec<(String, PathBuf)>> {
+    let mut directories = Vec::new();
+    for entry in fs::read_dir(root)? {
+        let entry = entry?;
+        if let Some(name) = entry.file_name().to_str().filter(|name| name.starts_with(PREFIX)) {
+            directories.push((name.to_owned(), entry.path()));
+        }
+    }
+    directories.sort();
+    Ok(directories)
+}
+
+/// Returns the task directory that contains `path`.
+pub(super) fn containing(path: &Path) -> Option<&Path> {
+    path.ancestors().find(|directory| {
+        directory.file_name().is_some_and(|name| name.to_string_lossy().starts_with(PREFIX))
+    })
+}
+
+/// Returns a short path to a task directory's socket, valid while the directory is open. Socket paths are
+/// limited to about 100 bytes, and task paths may be longer.
+pub(super) fn socket(open_directory: &File) -> PathBuf {
+    use std::os::fd::AsRawFd;
+    format!("/proc/self/fd/{}/{SOCKET}", open_directory.as_raw_fd()).into()
+}
+
+pub(super) fn launch_error(directory: &Path) -> PathBuf {
+    directory.join(LAUNCH_ERROR)
+}
+
+/// Marks a task as supervised for as long as the returned file is open.
+pub(super) fn lock(directory: &Path) -> io::Result<File> {
+    let file = private::create(&directory.join(LOCK))?;
+    file.try_lock()?;
+    Ok(file)
+}
+
+/// Returns whether a supervisor holds the task's lock.
+pub(super) fn is_locked(directory: &Path) -> bool {
+    File::open(directory.join(LOCK))
+        .is_ok_and(|file| matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock)))
+}
+
+/// Writes a task's exit status atomically and durably, because a worker may read it after a reboot.
+pub(super) fn write_end(directory: &Path, ended: &Ended) -> io::Result<()> {
+    let bytes = postcard::to_stdvec(ended).map_err(io::Error::other)?;
+    let temporary = directory.join("end.new");
+    let mut file = private::create(&temporary)?;
+    file.write_all(&bytes)?;
+    file.sync_all()?;
+    fs::rename(temporary, directory.join(END))?;
+    File::open(directory)?.sync_all()
+}
+
+/// Returns whether a task's exit status has been written.
+pub(super) fn has_end(directory: &Path) -> bool {
+    directory.join(END).exists()
+}
+
+/// Checks with a test write that the disk has free space.
+pub(super) fn probe_free_space(directory: &Path) -> io::Result<()> {
+    let file = directory.join("room");
+    let written = private::create(&file).and_then(|mut file| file.write_all(&[0; SPACE_PROBE_BYTES]));
+    // If this fails, the file is removed with the directory.
+    let _ = fs::remove_file(file);
+    written
+}
+
+/// Marks a task as abandoned by the worker.
+pub(super) fn abandon(directory: &Path) {
+    let _ = private::create(&directory.join(ABANDONED));
+}
+
+/// Returns whether the worker has abandoned the task.
+pub(super) fn is_abandoned(directory: &Path) -> bool {
+    directory.join(ABANDONED).exists()
+}
+
+/// Removes a task's abandoned marker.
+pub(super) fn unabandon(directory: &Path) {
+    let _ = fs::remove_file(directory.join(ABANDONED));
+}
+
+/// Reads a task's exit status, or returns `None` if there is none yet.
+pub(super) fn read_end(directory: &Path) -> io::Result<Option<Ended>> {
+    match fs::read(directory.join(END)) {
+        Ok(bytes) => decode(&bytes).map(Some),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns when a task ended, falling back to its directory's modification time.
+pub(super) fn end_time(directory: &Path) -> Option<SystemTime> {
+    let metadata = fs::metadata(directory.join(END)).or_else(|_| fs::metadata(directory)).ok()?;
+    metadata.modified().ok()
+}

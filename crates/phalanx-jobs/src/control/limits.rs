@@ -1,0 +1,91 @@
+//! Limits on the memory that one worker can make its control node use.
+//!
+//! | data from a worker | limit |
+//! |---|---|
+//! | task states, for classes whose events are handled here | [`STATES_BYTES_MAX`] |
+//! | queued events, and events dispatched to handlers | [`EVENTS_BYTES_MAX`] each |
+//! | task IDs with their classes and instances | [`TASKS_MAX`], about 500 bytes each |
+//! | labels and classes | one frame, 16 KiB |
+//!
+//! The total is about 300 MiB across all boots of the worker. Each limit is the sum of the largest legal
+//! values, so a typically configured worker stays far below it. Exceeding a limit affects only that worker,
+//! which loses a task state or its link.
+
+use std::collections::BTreeMap;
+
+use phalanx_base::Generation;
+
+use crate::class::JOB_CLASSES_MAX;
+use crate::events::{EVENTS_IN_FLIGHT_BYTES_MAX, EVENTS_IN_FLIGHT_MAX, LOGS_MAX};
+use crate::wire::{CHECKPOINT_BYTES_MAX, EventBody, PAYLOAD_BYTES_MAX, TaskId};
+
+/// The maximum total size of a worker's task states: the default task limit (4,096) times the largest
+/// checkpoint.
+pub(super) const STATES_BYTES_MAX: usize = 4_096 * CHECKPOINT_BYTES_MAX;
+
+/// The limits on the number and total size of event log entries. Each is twice the worker's in-flight window,
+/// because after a lost link the worker may resend entries that handlers are still processing.
+pub(super) const ENTRIES_MAX: usize = 2 * EVENTS_IN_FLIGHT_MAX;
+pub(super) const EVENTS_BYTES_MAX: usize = 2 * (EVENTS_IN_FLIGHT_BYTES_MAX + PAYLOAD_BYTES_MAX);
+
+/// The maximum number of tasks tracked per worker: one for each event log that it can have, and as many again
+/// that are starting.
+pub(super) const TASKS_MAX: usize = 2 * LOGS_MAX;
+
+/// The maximum number of job classes per worker: those of its application, and as many again for the built-in
+/// classes of later versions.
+pub(super) const CLASSES_MAX: usize = 2 * JOB_CLASSES_MAX;
+
+/// A memory limit that a worker has exceeded. The message states the consequence.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(super) enum LimitExceeded {
+    /// The worker's task states exceed [`STATES_BYTES_MAX`].
+    #[error(
+        "its task states exceed {STATES_BYTES_MAX} bytes: the event handlers of further tasks restart \
+         without their state"
+    )]
+    States,
+    /// Too many event logs remain from sessions that ended before the worker had listed all its logs.
+    #[error(
+        "it listed more than {TASKS_MAX} tasks in interrupted sessions: they are dropped until it lists \
+         them again"
+    )]
+    Tasks,
+    /// The worker restarted too often while event handlers for its earlier boots were still running.
+    #[error(
+        "it restarts repeatedly while event handlers are busy: some handlers are not notified that \
+         their tasks are lost"
+    )]
+    Boots,
+}
+
+/// The batches of one worker's events that handlers are processing, across all its boots.
+#[derive(Debug, Default)]
+pub(super) struct DispatchedBatches {
+    /// The entry count and size in bytes of each batch.
+    batches: BTreeMap<(Generation, TaskId), (usize, usize)>,
+    entries: usize,
+    bytes: usize,
+}
+
+impl DispatchedBatches {
+    pub(super) fn has_capacity(&self) -> bool {
+        self.entries < ENTRIES_MAX && self.bytes < EVENTS_BYTES_MAX
+    }
+
+    pub(super) fn begin(&mut self, generation: Generation, task: &TaskId, entries: &[(u64, EventBody)]) {
+        // Replace any batch of this task that an earlier incarnation of the proxy dispatched.
+        self.end(generation, task);
+        let bytes = entries.iter().map(|(_, body)| body.bytes()).sum();
+        self.batches.insert((generation, task.clone()), (entries.len(), bytes));
+        self.entries += entries.len();
+        self.bytes += bytes;
+    }
+
+    pub(super) fn end(&mut self, generation: Generation, task: &TaskId) {
+        if let Some((entries, bytes)) = self.batches.remove(&(generation, task.clone())) {
+            self.entries -= entries;
+            self.bytes -= bytes;
+        }
+    }
+}

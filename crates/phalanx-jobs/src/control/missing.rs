@@ -1,0 +1,73 @@
+//! Details of a missing worker: one that was hosted here and disconnected without leaving gracefully.
+
+use std::time::{Duration, Instant};
+
+use phalanx_base::{Fence, Generation, Labels, NodeId};
+
+use super::Proxy;
+use crate::wire::{ClassId, Instance, TaskId};
+
+/// The maximum number of tasks listed for a missing worker, to keep the report readable. The rest are only
+/// counted.
+pub const MISSED_TASKS_MAX: usize = 16;
+
+/// A missing worker: its link was lost while this node hosted it, and it had not announced that it would
+/// stop.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MissedWorker {
+    /// The worker's name.
+    pub worker: NodeId,
+    /// The generation of the worker's last known boot.
+    pub generation: Generation,
+    /// The fence under which this node hosted the worker.
+    pub fence: Fence,
+    /// The time since the worker's link was lost.
+    pub lost_for: Duration,
+    /// The number of running tasks in the worker's last report.
+    pub tasks: u32,
+    /// The worker's last known labels.
+    pub labels: Labels,
+    /// The job classes that the worker supported.
+    pub classes: Vec<ClassId>,
+    /// Up to [`MISSED_TASKS_MAX`] of the tasks that were running on the worker.
+    pub running: Vec<MissedTask>,
+}
+
+/// A task that was running on a missing worker.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MissedTask {
+    /// The task's ID.
+    pub task: TaskId,
+    /// The task's job class.
+    pub class: ClassId,
+    /// The job instance and attempt that the task ran, if it belongs to a job.
+    pub instance: Option<Instance>,
+}
+
+impl Proxy {
+    /// Returns the worker's details if it is missing. Returns `None` for a control node's own worker, because
+    /// membership tracks control nodes.
+    pub(crate) fn missed(&self, now: Instant) -> Option<MissedWorker> {
+        let loss = self.loss.filter(|loss| loss.is_missed && !self.is_control_node())?;
+        let logs = self.boots.current()?;
+        let running = logs.running().take(MISSED_TASKS_MAX);
+        Some(MissedWorker {
+            worker: self.worker.clone(),
+            generation: logs.generation(),
+            fence: self.last_fence,
+            lost_for: now.saturating_duration_since(loss.at),
+            tasks: self.reported.tasks,
+            labels: self.reported.labels.clone(),
+            classes: self.reported.classes.clone(),
+            running: running
+                .map(|(task, class, instance)| MissedTask {
+                    task: task.clone(),
+                    class: class.clone(),
+                    instance: instance.cloned(),
+                })
+                .collect(),
+        })
+    }
+}

@@ -1,0 +1,253 @@
+//! Runs the control node's event handlers and stores their states between batches.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use phalanx_base::{Generation, NodeId, Spawn};
+use tokio::sync::mpsc;
+
+use super::now;
+use super::shard::Input;
+use crate::control::{EventTraces, Handle};
+use crate::counts::{ByClass, ControlCounts, Durations};
+use crate::handler::EventContext;
+use crate::registry::{AnyState, EventHandlers};
+use crate::spans::{EventScopes, Tracer};
+use crate::wire::{ClassId, EventBody, OFFER_STATES_BYTES_MAX, Offer, TaskId, TaskState};
+
+/// The result of an event handler for one batch.
+pub(super) struct HandledBatch {
+    pub(super) worker: NodeId,
+    pub(super) generation: Generation,
+    pub(super) task: TaskId,
+    pub(super) through: u64,
+    pub(super) checkpoint: Option<Bytes>,
+    /// The handler's state, or `None` if the task ended with this batch.
+    pub(super) state: Option<StoredState>,
+    /// The batch's sequence number within the shard.
+    number: u64,
+    /// The index of the class's duration histogram and the dispatch time, or `None` if the class has no
+    /// handler.
+    timer: Option<(usize, Instant)>,
+}
+
+/// The event handler states of a shard's tasks, stored between batches.
+pub(super) struct HandlerStates {
+    handlers: EventHandlers,
+    states: BTreeMap<(NodeId, TaskId), StoredState>,
+    latest_batches: LatestBatches,
+    durations: ByClass<Durations>,
+    tracer: Option<Arc<dyn Tracer>>,
+}
+
+/// The latest batch dispatched for each task. The state from any earlier batch belongs to a forgotten
+/// incarnation of the worker's proxy and is stale.
+#[derive(Debug, Default)]
+struct LatestBatches {
+    batches: BTreeMap<(NodeId, TaskId), (Generation, u64)>,
+    count: u64,
+}
+
+impl LatestBatches {
+    fn begin(&mut self, worker: &NodeId, generation: Generation, task: &TaskId) -> u64 {
+        self.count += 1;
+        self.batches.insert((worker.clone(), task.clone()), (generation, self.count));
+        self.count
+    }
+
+    /// Records that a handler has returned. Returns whether its batch was the task's latest.
+    fn end(&mut self, worker: &NodeId, task: &TaskId, number: u64) -> bool {
+        let key = (worker.clone(), task.clone());
+        let is_last = self.batches.get(&key).is_some_and(|(_, last)| *last == number);
+        if is_last {
+            self.batches.remove(&key);
+        }
+        is_last
+    }
+
+    /// Forgets a worker's batches, except for tasks that are still followed, such as those of an earlier boot
+    /// that have not ended yet.
+    fn forget(&mut self, worker: &NodeId, follows: impl Fn(Generation, &TaskId) -> bool) {
+        self.batches.retain(|(node, task), (generation, _)| node != worker || follows(*generation, task));
+    }
+}
+
+/// The event handler state of one task, with the class that it belongs to.
+pub(super) struct StoredState {
+    pub(super) class: ClassId,
+    pub(super) state: AnyState,
+}
+
+impl HandlerStates {
+    pub(super) fn new(handlers: EventHandlers, tracer: Option<Arc<dyn Tracer>>) -> Self {
+        let mut durations = ByClass::default();
+        for class in handlers.names() {
+            durations.index_of(&class.name);
+        }
+        Self {
+            handlers,
+            states: BTreeMap::new(),
+            latest_batches: LatestBatches::default(),
+            durations,
+            tracer,
+        }
+    }
+
+    /// Adds the event handlers' durations to `counts`.
+    pub(super) fn collect_counts(&self, counts: &mut ControlCounts) {
+        for (class, durations) in self.durations.iter() {
+            counts.event_handlers.insert(class.to_owned(), durations.clone());
+        }
+    }
+
+    /// Spawns the handler for a batch. If the class has no handler, returns the batch as already handled.
+    pub(super) fn handle(
+        &mut self,
+        batch: Handle,
+        traces: EventTraces,
+        spawn: &dyn Spawn,
+        inbox: &mpsc::Sender<Input>,
+    ) -> Option<HandledBatch> {
+        let Handle { worker, generation, task, class, restore, entries } = batch;
+        let ended = matches!(entries.last(), Some((_, EventBody::Ended(_))));
+        let through = entries.last().map_or(0, |(sequence, body)| match body {
+            EventBody::Gap { through } => *through,
+            EventBody::Emitted(_) | EventBody::Ended(_) => *sequence,
+        });
+        let key = (worker.clone(), task.clone());
+        let before = self.states.remove(&key);
+        let number = self.latest_batches.begin(&worker, generation, &task);
+        let (checkpoint, state, timer) = (None, None, None);
+        let mut handled =
+            HandledBatch { worker, generation, task, through, checkpoint, state, number, timer };
+        let Some(handler) = self.handlers.class(&class) else {
+            tracing::debug!(class = %class.name, version = class.version, "events of a class have no handler here");
+            return Some(handled);
+        };
+        handled.timer = Some((self.durations.index_of(&class.name), now()));
+        let state = match (restore, before) {
+            (Some(checkpoint), _) => handler.restore(checkpoint.as_deref()),
+            (None, Some(kept)) => kept.state,
+            (None, None) => handler.restore(None),
+        };
+        let cx = EventContext {
+            worker: handled.worker.clone(),
+            generation,
+            task: handled.task.clone(),
+            sequence: 0,
+        };
+        let inbox = inbox.clone();
+        let scopes = (!traces.is_empty()).then(|| EventScopes {
+            tracer: self.tracer.clone(),
+            class: class.name.clone().into_owned(),
+            traces,
+        });
+        spawn.spawn_user(Box::pin(async move {
+            let (state, checkpoint) = handler.handle(cx, state, entries, scopes).await;
+            let state = (!ended).then_some(StoredState { class, state });
+            let handled = HandledBatch { checkpoint, state, ..handled };
+            // A stopped shard no longer tracks its tasks.
+            let _ = inbox.send(Input::Handled(handled)).await;
+        }));
+        None
+    }
+
+    /// Stores the state that a handler returned for the next batch, unless the task is no longer followed.
+    pub(super) fn store(&mut self, handled: &mut HandledBatch, follows: bool) {
+        let HandledBatch { worker, task, state, number, timer, .. } = handled;
+        if let Some((index, since)) = timer.take()
+            && let Some(durations) = self.durations.at(index)
+        {
+            durations.note(now().saturating_duration_since(since));
+        }
+        let is_last = self.latest_batches.end(worker, task, *number);
+        if let Some(state) = state.take().filter(|_| is_last && follows) {
+            self.states.insert((worker.clone(), task.clone()), state);
+        }
+    }
+
+    /// Adds the states of `tasks` to a handover offer as far as they fit. The handler of a state that does
+    /// not fit restarts without it at the next owner.
+    pub(super) fn add(&self, offer: &mut Offer, tasks: &[TaskId]) {
+        let mut remaining = remaining_state_bytes(offer);
+        for task in tasks {
+            let key = (offer.worker.clone(), task.clone());
+            let Some(kept) = self.states.get(&key) else { continue };
+            match self.handlers.class(&kept.class).and_then(|handler| handler.save(&kept.state)) {
+                Some(state) if state.len() <= remaining => {
+                    remaining -= state.len();
+                    offer.states.push(TaskState { task: task.clone(), state });
+                }
+                _ => tracing::warn!(
+                    worker = %offer.worker, %task, class = %kept.class.name,
+                    "the state of an event handler is too large to move: the next owner starts without it"
+                ),
+            }
+        }
+    }
+
+    /// Drops the states of all tasks of a worker.
+    pub(super) fn forget(&mut self, worker: &NodeId, follows: impl Fn(Generation, &TaskId) -> bool) {
+        self.states.retain(|(node, _), _| node != worker);
+        self.latest_batches.forget(worker, follows);
+    }
+}
+
+/// Returns how many more bytes of states fit in `offer`, which may already hold states that no handler has
+/// seen.
+fn remaining_state_bytes(offer: &Offer) -> usize {
+    let taken = offer.states.iter().map(|state| state.state.len()).sum();
+    OFFER_STATES_BYTES_MAX.saturating_sub(taken)
+}
+
+#[cfg(test)]
+mod tests {
+    use phalanx_base::{Boot, Fence};
+
+    use super::*;
+    use crate::wire::{CallId, Message, rule};
+
+    fn node(name: &str) -> NodeId {
+        NodeId::new(name).unwrap()
+    }
+
+    fn task(sequence: u64) -> TaskId {
+        TaskId(CallId { caller: Boot { node: node("a"), generation: Generation::from_u64(1) }, sequence })
+    }
+
+    #[test]
+    fn an_offer_with_all_states_fits_its_frame() {
+        let state = TaskState { task: task(1), state: vec![0; 600 << 10].into() };
+        let mut offer = Offer {
+            worker: node("w"),
+            generation: Generation::from_u64(1),
+            fence: Fence(1),
+            number: 1,
+            valid_ms: 1_000,
+            token: Bytes::new(),
+            states: vec![state.clone()],
+        };
+        let remaining = remaining_state_bytes(&offer);
+        assert_eq!(remaining, OFFER_STATES_BYTES_MAX - (600 << 10));
+        offer.states.push(TaskState { state: vec![0; remaining].into(), ..state });
+        assert_eq!(remaining_state_bytes(&offer), 0);
+        let frame = Message::from(offer).to_frame();
+        assert!(frame.body.len() <= rule(frame.kind).unwrap().bytes_max);
+    }
+
+    #[test]
+    fn result_from_forgotten_proxy_is_discarded() {
+        let (mut latest, worker, task) = (LatestBatches::default(), node("w"), task(1));
+        let generation = Generation::from_u64(1);
+        let first = latest.begin(&worker, generation, &task);
+        latest.forget(&worker, |_, _| false);
+        assert!(!latest.end(&worker, &task, first));
+        let second = latest.begin(&worker, generation, &task);
+        latest.forget(&worker, |boot, _| boot == generation);
+        assert!(!latest.end(&worker, &task, first));
+        assert!(latest.end(&worker, &task, second));
+        assert!(latest.batches.is_empty());
+    }
+}

@@ -1,0 +1,248 @@
+//! Both sides of [`TaskQuestions`] and [`HealthQuestions`]: the worker's handlers, and the [`WorkerHandle`]
+//! methods that send the queries.
+
+use std::time::Duration;
+
+use tokio::sync::{mpsc, oneshot};
+
+use super::now;
+use super::operation_error::{OperationError, UNEXPECTED};
+use super::operations::{Pages, STOP_GRACE_MAX};
+use super::pages::encoded_bytes;
+use super::worker::{Input, WorkerService};
+use super::worker_handle::WorkerHandle;
+use crate::class::Nothing;
+use crate::context::RequestContext;
+use crate::handler::JobHandler;
+use crate::health_queries::HealthQuestions;
+use crate::outcome::Reason;
+use crate::program_exit::ProgramExit;
+use crate::task_queries::{NOTES_PAGE_BYTES_MAX, TaskAnswer, TaskNote, TaskQuestion, TaskQuestions};
+use crate::wire::TaskId;
+use crate::worker::WorkerCore;
+
+/// A task or health query for the worker's driver, with the channel for its reply.
+pub(super) enum PendingQuery {
+    Task(TaskQuestion, oneshot::Sender<TaskAnswer>),
+    Health(TaskId, oneshot::Sender<Option<bool>>),
+}
+
+/// The handler of [`TaskQuestions`]. Forwards each query to the driver, which owns the worker's state.
+pub(super) struct TaskQueryHandler {
+    /// The driver's inbox. The reference is weak because the driver owns the handlers.
+    pub(super) inbox: mpsc::WeakSender<Input>,
+}
+
+impl JobHandler<TaskQuestions> for TaskQueryHandler {
+    async fn request(&self, cx: RequestContext, query: TaskQuestion) -> Result<TaskAnswer, Nothing> {
+        let (reply, answer) = oneshot::channel();
+        if let Some(inbox) = self.inbox.upgrade() {
+            // A stopped driver drops the query and its reply channel, which is handled below.
+            let _ = inbox.send(Input::TaskQuery(PendingQuery::Task(query, reply))).await;
+        }
+        match answer.await {
+            Ok(answer) => Ok(answer),
+            Err(_) => cx.refuse().await,
+        }
+    }
+}
+
+/// The handler of [`HealthQuestions`]. Forwards each query to the driver, which owns the worker's state.
+pub(super) struct HealthHandler {
+    /// The driver's inbox. The reference is weak because the driver owns the handlers.
+    pub(super) inbox: mpsc::WeakSender<Input>,
+}
+
+impl JobHandler<HealthQuestions> for HealthHandler {
+    async fn request(&self, cx: RequestContext, task: TaskId) -> Result<Option<bool>, Nothing> {
+        let (reply, answer) = oneshot::channel();
+        if let Some(inbox) = self.inbox.upgrade() {
+            // A stopped driver drops the query and its reply channel, which is handled below.
+            let _ = inbox.send(Input::TaskQuery(PendingQuery::Health(task, reply))).await;
+        }
+        match answer.await {
+            Ok(answer) => Ok(answer),
+            Err(_) => cx.refuse().await,
+        }
+    }
+}
+
+/// Answers a query from the worker's state. The reply is discarded if the caller has stopped waiting.
+pub(super) fn answer(core: &mut WorkerCore, query: PendingQuery) {
+    match query {
+        PendingQuery::Task(task_query, reply) => drop(reply.send(answer_task_query(core, &task_query))),
+        PendingQuery::Health(task, reply) => drop(reply.send(core.task_health(&task))),
+    }
+}
+
+fn answer_task_query(core: &mut WorkerCore, query: &TaskQuestion) -> TaskAnswer {
+    let grace = |milliseconds: u64| Duration::from_millis(milliseconds).min(STOP_GRACE_MAX);
+    match query {
+        TaskQuestion::SetStopGrace { task, grace_ms } => {
+            core.handle_stop_grace(task, grace(*grace_ms));
+            TaskAnswer::StopGraceSet
+        }
+        TaskQuestion::StopGracefully { default_grace_ms } => {
+            let longest = core.handle_graceful_stop(now(), grace(*default_grace_ms));
+            TaskAnswer::Stopping { longest_grace_ms: milliseconds(longest) }
+        }
+        TaskQuestion::Exit(task) => TaskAnswer::Exit(core.task_exit(task)),
+        TaskQuestion::Note(task) => TaskAnswer::Note(core.task_note(task)),
+        TaskQuestion::Notes { ended, after } => {
+            let mut all = core.task_notes(*ended, after.as_ref());
+            let (mut notes, mut bytes) = (Vec::new(), 0);
+            while bytes < NOTES_PAGE_BYTES_MAX
+                && let Some(note) = all.next()
+            {
+                bytes += encoded_bytes(&note);
+                notes.push(note);
+            }
+            TaskAnswer::Notes { notes, more: all.next().is_some() }
+        }
+    }
+}
+
+/// Returns whether `error` means that task notes are unavailable: either the worker is too old to support the
+/// query, or the operator lacks permission to see the contents of notes.
+fn are_notes_unavailable(error: &OperationError) -> bool {
+    is_unsupported(error) || error.reason().is_some_and(|reason| reason.gateway_refusal().is_some())
+}
+
+/// Returns whether `error` means that the worker is too old to support the query.
+fn is_unsupported(error: &OperationError) -> bool {
+    matches!(error.reason(), Some(Reason::NoSuchClass | Reason::Malformed))
+}
+
+fn milliseconds(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+impl WorkerService {
+    /// The local equivalent of [`WorkerHandle::stop_tasks_gracefully`].
+    #[doc(hidden)]
+    pub async fn stop_tasks_gracefully(&self, default_grace: Duration) -> Duration {
+        let (reply, answer) = oneshot::channel();
+        let query = TaskQuestion::StopGracefully { default_grace_ms: milliseconds(default_grace) };
+        self.send_input(Input::TaskQuery(PendingQuery::Task(query, reply))).await;
+        match answer.await {
+            Ok(TaskAnswer::Stopping { longest_grace_ms }) => Duration::from_millis(longest_grace_ms),
+            // The worker has already stopped.
+            _ => default_grace,
+        }
+    }
+}
+
+impl WorkerHandle {
+    /// Sets the time that a task gets to stop when its worker shuts down or its timeout expires. Idempotent. Succeeds without effect
+    /// if the task has ended, or if the worker is older than 0.1.13. A worker forgets the value when it restarts.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`info`](Self::info).
+    #[doc(hidden)]
+    pub async fn set_stop_grace(&self, task: &TaskId, grace: Duration) -> Result<(), OperationError> {
+        let query = TaskQuestion::SetStopGrace { task: task.clone(), grace_ms: milliseconds(grace) };
+        match self.request::<TaskQuestions>(query).await {
+            Ok(TaskAnswer::StopGraceSet) => Ok(()),
+            Ok(_) => Err(UNEXPECTED),
+            Err(error) if is_unsupported(&error) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Like [`stop_tasks`](Self::stop_tasks), but each task gets its own [stop grace](Self::set_stop_grace), or `default_grace` if it
+    /// has none. Returns the longest grace given, and at least `default_grace`. A worker older than 0.1.13 gives all tasks the default.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`info`](Self::info).
+    #[doc(hidden)]
+    pub async fn stop_tasks_gracefully(&self, default_grace: Duration) -> Result<Duration, OperationError> {
+        let query = TaskQuestion::StopGracefully { default_grace_ms: milliseconds(default_grace) };
+        match self.request::<TaskQuestions>(query).await {
+            Ok(TaskAnswer::Stopping { longest_grace_ms }) => Ok(Duration::from_millis(longest_grace_ms)),
+            Ok(_) => Err(UNEXPECTED),
+            Err(error) if is_unsupported(&error) => {
+                self.stop_tasks(default_grace).await.map(|_| default_grace)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns the exit code or signal of a task's program, as reported by its handler with
+    /// [`TaskContext::program_ended`](crate::TaskContext::program_ended).
+    ///
+    /// Returns `None` if the handler has not reported one, if the task is unknown or already forgotten, or if
+    /// the worker is older than 0.1.1 and does not support the query. Dropping the future cancels the query.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`info`](Self::info).
+    pub async fn task_exit(&self, task: &TaskId) -> Result<Option<ProgramExit>, OperationError> {
+        match self.request::<TaskQuestions>(TaskQuestion::Exit(task.clone())).await {
+            Ok(TaskAnswer::Exit(exit)) => Ok(exit),
+            Ok(_) => Err(UNEXPECTED),
+            Err(error) if error.reason() == Some(&Reason::NoSuchClass) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns a summary for operators of what a task runs and how it ended.
+    ///
+    /// Returns `None` if the task is unknown or already forgotten, or if the worker is older than 0.1.2 and
+    /// does not support the query. Dropping the future cancels the query.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`info`](Self::info).
+    pub async fn task_note(&self, task: &TaskId) -> Result<Option<TaskNote>, OperationError> {
+        match self.request::<TaskQuestions>(TaskQuestion::Note(task.clone())).await {
+            Ok(TaskAnswer::Note(note)) => Ok(note),
+            Ok(_) => Err(UNEXPECTED),
+            Err(error) if are_notes_unavailable(&error) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns the [`task_note`](Self::task_note) of every retained finished task if `ended` is true, or of
+    /// every unfinished task otherwise, ordered by task ID.
+    ///
+    /// Returns `None` if the worker is older than 0.1.2. The list is fetched page by page, like
+    /// [`tasks`](Self::tasks).
+    ///
+    /// # Errors
+    ///
+    /// Same as [`info`](Self::info).
+    pub async fn task_notes(&self, ended: bool) -> Result<Option<Vec<TaskNote>>, OperationError> {
+        let mut pages = Pages::<TaskNote>::default();
+        loop {
+            let after = pages.all.last().map(|last| last.task.clone());
+            match self.request::<TaskQuestions>(TaskQuestion::Notes { ended, after }).await {
+                Ok(TaskAnswer::Notes { notes, more }) => {
+                    if !pages.append(notes, more)? {
+                        return Ok(Some(pages.all));
+                    }
+                }
+                Ok(_) => return Err(UNEXPECTED),
+                Err(error) if are_notes_unavailable(&error) => return Ok(None),
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Returns whether a task passed its latest health check, as reported with
+    /// [`TaskContext::note_health`](crate::TaskContext::note_health).
+    ///
+    /// Returns `None` before the first result, if the task is not running on the worker, or if the worker is
+    /// older than 0.1.7 and does not support the query. Dropping the future cancels the query.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`info`](Self::info).
+    pub async fn task_health(&self, task: &TaskId) -> Result<Option<bool>, OperationError> {
+        match self.request::<HealthQuestions>(task.clone()).await {
+            Err(error) if error.reason() == Some(&Reason::NoSuchClass) => Ok(None),
+            answer => answer,
+        }
+    }
+}

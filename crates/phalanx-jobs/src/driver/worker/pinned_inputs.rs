@@ -1,0 +1,101 @@
+//! Pinned inputs: hands a task the object that its worker has pinned for it, and releases the object when the
+//! task ends.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use async_channel::Sender;
+use bytes::Bytes;
+use phalanx_base::Spawn;
+
+use crate::context::{FromUser, blocking};
+use crate::outcome::{Reason, TaskEnd};
+use crate::pinned_input::{Shelf, split};
+use crate::registry::JobHandlers;
+use crate::wire::TaskId;
+
+/// The driver's access to the worker's store of pinned inputs.
+#[derive(Clone)]
+pub(super) struct PinnedInputs {
+    store: Arc<dyn Shelf>,
+    spawn: Arc<dyn Spawn>,
+    answers: Sender<FromUser>,
+}
+
+/// The pinned input of one task.
+pub(super) struct PinnedInput {
+    inputs: PinnedInputs,
+    task: TaskId,
+    /// The number that identifies the pin. `None` for a task kept from an earlier boot, which has already
+    /// claimed its input.
+    number: Option<u128>,
+}
+
+impl PinnedInputs {
+    /// Uses the store of the first handler that provides one. Returns `None` if no handler does.
+    pub(super) fn new(
+        jobs: &JobHandlers,
+        spawn: &Arc<dyn Spawn>,
+        answers: &Sender<FromUser>,
+    ) -> Option<Self> {
+        let store = jobs.all().find_map(|job| job.shelf())?;
+        Some(Self { store, spawn: spawn.clone(), answers: answers.clone() })
+    }
+
+    pub(super) fn report(&self, counts: &mut crate::WorkerCounts) {
+        self.store.report(counts);
+    }
+
+    /// Returns the task's pinned input, if it may have one, and strips the pin's number from the end of
+    /// `body`.
+    pub(super) fn find(&self, task: &TaskId, is_kept: bool, body: &mut Bytes) -> Option<PinnedInput> {
+        let number = match split(body) {
+            _ if is_kept => None,
+            Some((stripped, number)) => {
+                *body = stripped;
+                Some(number)
+            }
+            None => return None,
+        };
+        Some(PinnedInput { inputs: self.clone(), task: task.clone(), number })
+    }
+
+    /// Releases the pinned inputs of all tasks except `tasks`. Called at startup with the kept tasks.
+    pub(super) async fn keep_only(&self, tasks: BTreeSet<TaskId>) {
+        let store = self.store.clone();
+        // If the store panics, leftover pins waste disk space but harm no task.
+        let _ = blocking(self.spawn.as_ref(), move || store.keep_only(&tasks)).await;
+    }
+}
+
+impl PinnedInput {
+    /// Claims the pinned input for the task and returns its path, if there is one.
+    ///
+    /// # Errors
+    ///
+    /// Returns the task's end if the input cannot be claimed, usually because the pin expired while the task
+    /// waited.
+    pub(super) async fn claim(&self) -> Result<Option<PathBuf>, TaskEnd> {
+        let Self { inputs, task, number } = self;
+        let (store, task_id, number) = (inputs.store.clone(), task.clone(), *number);
+        let taken = blocking(inputs.spawn.as_ref(), move || match number {
+            Some(number) => store.take(number, &task_id).map(Some),
+            None => Ok(store.taken(&task_id)),
+        });
+        let reason = match taken.await {
+            Ok(Ok(path)) => return Ok(path),
+            Ok(Err(error)) => error.to_string(),
+            Err(error) => error.to_string(),
+        };
+        let reason = format!("the task's pinned input is no longer available: {reason}");
+        let _ = inputs.answers.send(FromUser::ExitReason(task.clone(), reason)).await;
+        Err(TaskEnd::Aborted(Reason::DeadlineExceeded))
+    }
+
+    /// Releases the pinned input in the background after the task has ended.
+    pub(super) fn release(&self) {
+        let (store, task) = (self.inputs.store.clone(), self.task.clone());
+        self.inputs.spawn.spawn_brief(Box::new(move || store.let_go(&task)));
+    }
+}

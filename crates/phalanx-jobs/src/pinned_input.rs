@@ -1,0 +1,79 @@
+//! Pinned inputs: data on a worker's disk that is reserved for one task.
+//!
+//! A caller first has the worker pin the data, and gets a number that identifies the pin. The number is
+//! appended to the task's encoded input. Control nodes forward it unread, and a worker without a [`Shelf`]
+//! does not look for it.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::PathBuf;
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use crate::wire::TaskId;
+
+/// The marker that precedes a pin's number. The chance that a body contains it there by accident is 1 in
+/// 2^128.
+const MARK: [u8; 16] =
+    [0x9e, 0x1d, 0x53, 0xc8, 0x07, 0xf2, 0x6a, 0xb4, 0x31, 0xdd, 0x8f, 0x40, 0xe6, 0x7b, 0x15, 0xa9];
+
+/// The length of the trailer appended to a body: the marker and the pin's number.
+const TRAILER_BYTES: usize = 32;
+
+/// A worker's store of pinned inputs, each reserved for one task. Its methods may block briefly.
+pub trait Shelf: Send + Sync + 'static {
+    /// Assigns the input pinned under the number `held` to `task` and returns its path. The path is valid
+    /// until [`let_go`](Self::let_go).
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the pin does not exist or has expired.
+    fn take(&self, held: u128, task: &TaskId) -> io::Result<PathBuf>;
+
+    /// Returns the path of the input assigned to a task that an earlier boot of the worker started.
+    fn taken(&self, task: &TaskId) -> Option<PathBuf>;
+
+    /// Releases the input of a task that has ended.
+    fn let_go(&self, task: &TaskId);
+
+    /// Releases the inputs of all tasks from earlier boots except `tasks`, which continue. Called when the
+    /// worker starts.
+    fn keep_only(&self, tasks: &BTreeSet<TaskId>);
+
+    /// Adds the condition of the store to the worker's metrics. Runs on the worker's driver, so it must not block.
+    #[doc(hidden)]
+    fn report(&self, counts: &mut crate::WorkerCounts) {
+        let _ = counts;
+    }
+}
+
+/// Appends the pin number `held` to a task's encoded input.
+pub(crate) fn join(body: &Bytes, held: u128) -> Bytes {
+    let mut joined = BytesMut::with_capacity(body.len() + TRAILER_BYTES);
+    joined.put_slice(body);
+    joined.put_slice(&MARK);
+    joined.put_u128_le(held);
+    joined.freeze()
+}
+
+/// Splits a task's encoded input into the original body and the pin number. Returns `None` if there is no pin
+/// number.
+pub(crate) fn split(body: &Bytes) -> Option<(Bytes, u128)> {
+    let at = body.len().checked_sub(TRAILER_BYTES)?;
+    let number = body[at..].strip_prefix(&MARK)?;
+    Some((body.slice(..at), u128::from_le_bytes(number.try_into().ok()?)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn split_reverses_join() {
+        for body in [&b""[..], b"task", &[7; 100]] {
+            let (body, held) = (Bytes::from_static(Box::leak(body.into())), 9 << 100);
+            assert_eq!(split(&join(&body, held)), Some((body.clone(), held)));
+            assert_eq!(split(&body), None);
+        }
+    }
+}

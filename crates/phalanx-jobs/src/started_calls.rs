@@ -1,0 +1,237 @@
+//! The worker's table of started calls, which makes a call run at most once however often it arrives.
+//!
+//! The worker checks the table first, even before the fence. A call that has already started gets its stored
+//! outcome, or *unknown* if the outcome was evicted. Each caller's IDs increase, so one number per caller,
+//! the floor, covers all evicted calls. A call at or below the floor never runs.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use phalanx_base::{Generation, NodeId};
+
+use crate::call_map::CallMap;
+use crate::outcome::Outcome;
+use crate::session::LinkNumber;
+use crate::wire::CallId;
+
+/// The number of finished calls kept for deduplicating retries. It matches the number that a control node can
+/// have in flight when it loses its link.
+pub const ENDED_CALLS_MAX: usize = 8_192;
+
+/// The maximum total size in bytes of the outcomes kept for retries.
+pub const ENDED_BYTES_MAX: usize = 16 << 20;
+
+/// The maximum number of callers that a worker tracks. Each control node counts once, because a new boot
+/// replaces the old one.
+pub const CALLERS_MAX: usize = 1_024;
+
+/// The state of a call in a [`BegunTable`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Begun {
+    /// The call has never started and may run.
+    No,
+    /// The call is running.
+    Running,
+    /// The call has finished with this outcome.
+    Ended(Outcome),
+    /// The call's record was evicted. The call may have run, so it must not run again.
+    Forgotten,
+    /// The table cannot track another caller, so the call must not run now.
+    TooManyCallers,
+}
+
+#[derive(Debug)]
+enum State {
+    Running { reply_to: LinkNumber },
+    Ended(Outcome),
+}
+
+#[derive(Debug)]
+struct Caller {
+    generation: Generation,
+    floor: Option<u64>,
+}
+
+/// A worker's record of the calls that it has started, used to run each call at most once.
+#[derive(Debug, Default)]
+pub struct BegunTable {
+    calls: CallMap<State>,
+    callers: BTreeMap<NodeId, Caller>,
+    ended: VecDeque<(CallId, usize)>,
+    ended_bytes: usize,
+    running: usize,
+}
+
+impl BegunTable {
+    /// Returns the state of the call `id`.
+    #[must_use]
+    pub fn lookup(&self, id: &CallId) -> Begun {
+        match self.calls.get(id) {
+            Some(State::Running { .. }) => return Begun::Running,
+            Some(State::Ended(outcome)) => return Begun::Ended(outcome.clone()),
+            None => {}
+        }
+        match self.callers.get(&id.caller.node) {
+            Some(caller) if id.caller.generation < caller.generation => Begun::Forgotten,
+            Some(caller)
+                if id.caller.generation == caller.generation && caller.floor >= Some(id.sequence) =>
+            {
+                Begun::Forgotten
+            }
+            Some(_) => Begun::No,
+            None if self.callers.len() >= CALLERS_MAX => Begun::TooManyCallers,
+            None => Begun::No,
+        }
+    }
+
+    /// Replaces the caller's name in `id` with the table's shared copy. Each call arrives with its own
+    /// allocation, and the table keeps thousands of calls.
+    pub fn share_name(&self, id: &mut CallId) {
+        if let Some((known, _)) = self.callers.get_key_value(&id.caller.node) {
+            id.caller.node = known.clone();
+        }
+    }
+
+    /// Returns the number of running calls.
+    #[must_use]
+    pub fn running(&self) -> usize {
+        self.running
+    }
+
+    /// Records that a call has started and that its outcome goes to `reply_to`. Call this only after
+    /// [`BegunTable::lookup`] returned [`Begun::No`].
+    pub fn begin(&mut self, id: CallId, reply_to: LinkNumber) {
+        let caller = self
+            .callers
+            .entry(id.caller.node.clone())
+            .or_insert(Caller { generation: id.caller.generation, floor: None });
+        if id.caller.generation > caller.generation {
+            *caller = Caller { generation: id.caller.generation, floor: None };
+        }
+        self.calls.insert(id, State::Running { reply_to });
+        self.running += 1;
+    }
+
+    /// Records the outcome of a call from an earlier boot of the worker, so that a retry gets that outcome.
+    pub fn adopt(&mut self, id: &CallId, outcome: Outcome) {
+        // No link waits for the outcome, and no real link has the number `u64::MAX`.
+        self.begin(id.clone(), LinkNumber(u64::MAX));
+        self.end(id, outcome);
+    }
+
+    /// Redirects a running call's outcome to `link`, over which a retry has arrived.
+    pub fn redirect(&mut self, id: &CallId, link: LinkNumber) {
+        if let Some(State::Running { reply_to }) = self.calls.get_mut(id) {
+            *reply_to = link;
+        }
+    }
+
+    /// Records a call's outcome. Returns the link to reply on and the stored outcome, or `None` if the call
+    /// is not running.
+    pub fn end(&mut self, id: &CallId, outcome: Outcome) -> Option<(LinkNumber, &Outcome)> {
+        let bytes = match &outcome {
+            Outcome::Done(body) | Outcome::Failed(body) => body.len(),
+            _ => 0,
+        };
+        // The newest outcome is always kept, even if it exceeds the byte limit.
+        while self.ended.len() >= ENDED_CALLS_MAX
+            || (self.ended_bytes + bytes > ENDED_BYTES_MAX && !self.ended.is_empty())
+        {
+            self.forget_oldest();
+        }
+        let state = self.calls.get_mut(id)?;
+        let State::Running { reply_to } = *state else { return None };
+        self.running -= 1;
+        self.ended.push_back((id.clone(), bytes));
+        self.ended_bytes += bytes;
+        *state = State::Ended(outcome);
+        match state {
+            State::Ended(outcome) => Some((reply_to, outcome)),
+            State::Running { .. } => None,
+        }
+    }
+
+    fn forget_oldest(&mut self) {
+        let Some((id, bytes)) = self.ended.pop_front() else { return };
+        self.ended_bytes -= bytes;
+        self.calls.remove(&id);
+        if let Some(caller) = self.callers.get_mut(&id.caller.node)
+            && caller.generation == id.caller.generation
+        {
+            caller.floor = caller.floor.max(Some(id.sequence));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bytes::Bytes;
+    use phalanx_base::Boot;
+    use proptest::prelude::*;
+    use std::collections::BTreeSet;
+
+    fn id(caller: &str, generation: u64, sequence: u64) -> CallId {
+        let node = NodeId::new(caller).unwrap();
+        CallId { caller: Boot { node, generation: Generation::from_u64(generation) }, sequence }
+    }
+
+    #[test]
+    fn retry_gets_outcome_of_first_attempt() {
+        let mut table = BegunTable::default();
+        let call = id("a", 1, 1);
+        assert_eq!(table.lookup(&call), Begun::No);
+        table.begin(call.clone(), LinkNumber(1));
+        assert_eq!(table.lookup(&call), Begun::Running);
+        table.redirect(&call, LinkNumber(2));
+        let done = Outcome::Done(Bytes::from_static(b"x"));
+        assert_eq!(table.end(&call, done.clone()), Some((LinkNumber(2), &done)));
+        assert_eq!(table.end(&call, Outcome::Done(Bytes::new())), None);
+        assert_eq!(table.lookup(&call), Begun::Ended(done));
+    }
+
+    #[test]
+    fn evicted_call_never_runs_again() {
+        let mut table = BegunTable::default();
+        for sequence in 1..=ENDED_CALLS_MAX as u64 + 2 {
+            table.begin(id("a", 1, sequence), LinkNumber(1));
+            table.end(&id("a", 1, sequence), Outcome::Done(Bytes::new()));
+        }
+        assert_eq!(table.lookup(&id("a", 1, 2)), Begun::Forgotten);
+        assert_eq!(table.lookup(&id("a", 1, 0)), Begun::Forgotten);
+        assert!(matches!(table.lookup(&id("a", 1, 3)), Begun::Ended(_)));
+        assert_eq!(table.lookup(&id("a", 2, 1)), Begun::No);
+        table.begin(id("a", 2, 1), LinkNumber(1));
+        assert_eq!(table.lookup(&id("a", 1, 99_999)), Begun::Forgotten);
+    }
+
+    #[test]
+    fn outcomes_stay_within_byte_limit() {
+        let mut table = BegunTable::default();
+        let large = Bytes::from(vec![0; 1 << 20]);
+        for sequence in 0..64 {
+            table.begin(id("a", 1, sequence), LinkNumber(1));
+            table.end(&id("a", 1, sequence), Outcome::Done(large.clone()));
+        }
+        assert!(table.ended_bytes <= ENDED_BYTES_MAX);
+        assert_eq!(table.lookup(&id("a", 1, 0)), Begun::Forgotten);
+    }
+
+    proptest! {
+        /// Checks against a model that never evicts: no call ID may start twice.
+        #[test]
+        fn no_call_starts_twice(steps in prop::collection::vec((0usize..2, 1u64..3, 0u64..30, any::<bool>()), 1..200)) {
+            let mut table = BegunTable::default();
+            let mut begun = BTreeSet::new();
+            for (caller, generation, sequence, end) in steps {
+                let call = id(["a", "b"][caller], generation, sequence);
+                if table.lookup(&call) == Begun::No {
+                    prop_assert!(begun.insert(call.clone()));
+                    table.begin(call.clone(), LinkNumber(1));
+                }
+                if end {
+                    table.end(&call, Outcome::Done(Bytes::new()));
+                }
+            }
+        }
+    }
+}

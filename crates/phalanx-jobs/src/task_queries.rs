@@ -1,0 +1,173 @@
+//! Queries about tasks that every worker supports in addition to [`Operations`](crate::Operations), whose
+//! messages are frozen.
+//!
+//! This is a separate class, so an older worker refuses the query as an unknown class and the caller can
+//! continue without the reply.
+
+use serde::{Deserialize, Serialize};
+
+use crate::class::{JobClass, Nothing};
+use crate::exit_status::TaskEnding;
+use crate::outcome::truncate_to;
+use crate::program_exit::ProgramExit;
+use crate::wire::TaskId;
+
+/// The built-in job class for [`TaskQuestion`] queries.
+pub enum TaskQuestions {}
+
+impl JobClass for TaskQuestions {
+    const NAME: &'static str = "phalanx.task";
+    const VERSION: u32 = 1;
+    type Request = TaskQuestion;
+    type Reply = TaskAnswer;
+    type Task = Nothing;
+    type Output = Nothing;
+    type Command = Nothing;
+    type CommandReply = Nothing;
+    type Event = Nothing;
+    type Error = Nothing;
+}
+
+/// A query to a worker about its tasks.
+///
+/// The variant order defines the wire format, so add new variants at the end. A worker that does not know a
+/// variant replies with [`Reason::Malformed`](crate::Reason::Malformed).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum TaskQuestion {
+    /// Gets the exit code or signal of a task's program.
+    Exit(TaskId),
+    /// Gets a task's [`TaskNote`]: the program that it runs and its exit status.
+    Note(TaskId),
+    /// Gets one page of task notes, ordered by task ID.
+    Notes {
+        /// Whether to list finished tasks rather than unfinished ones.
+        ended: bool,
+        /// The last task of the previous page, or `None` for the first page.
+        after: Option<TaskId>,
+    },
+    /// Sets the time that a task gets between the request to stop and being killed, when the worker itself decides to stop it.
+    #[doc(hidden)]
+    SetStopGrace { task: TaskId, grace_ms: u64 },
+    /// Stops the worker's tasks. Each gets its own stop grace, or the default if it has none.
+    #[doc(hidden)]
+    StopGracefully { default_grace_ms: u64 },
+}
+
+/// The reply to a [`TaskQuestion`]. The variant order defines the wire format, so add new variants at the
+/// end.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum TaskAnswer {
+    /// The reply to [`TaskQuestion::Exit`]. `None` if the task has no program, its program is still running,
+    /// or the task is unknown or already forgotten.
+    Exit(Option<ProgramExit>),
+    /// The reply to [`TaskQuestion::Note`]. `None` if the task is unknown or already forgotten.
+    Note(Option<TaskNote>),
+    /// The reply to [`TaskQuestion::Notes`].
+    Notes {
+        /// One page of task notes, ordered by task ID.
+        notes: Vec<TaskNote>,
+        /// Whether more notes follow this page.
+        more: bool,
+    },
+    /// The reply to [`TaskQuestion::SetStopGrace`].
+    #[doc(hidden)]
+    StopGraceSet,
+    /// The reply to [`TaskQuestion::StopGracefully`], with the longest grace that a task was given.
+    #[doc(hidden)]
+    Stopping { longest_grace_ms: u64 },
+}
+
+/// The maximum size in bytes of the command line that a worker records for a task. This fits a typical
+/// command line, but not an inline script.
+pub const PROGRAM_BYTES_MAX: usize = 4 << 10;
+
+/// The size in bytes at which a page of notes is full. The last note may exceed it.
+pub(crate) const NOTES_PAGE_BYTES_MAX: usize = 256 << 10;
+
+/// A summary of a task for operators: the program that it runs and its exit status.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct TaskNote {
+    /// The task's ID.
+    pub task: TaskId,
+    /// The task's program and arguments, if its handler reported them. A command line longer than
+    /// [`PROGRAM_BYTES_MAX`] is truncated and ends with `…`.
+    pub program: Vec<String>,
+    /// The task's exit status, if it has ended.
+    pub ending: Option<TaskEnding>,
+}
+
+/// Truncates a program and its arguments to [`PROGRAM_BYTES_MAX`].
+pub(crate) fn truncate_command_line(args: impl IntoIterator<Item = String>) -> Vec<String> {
+    let (mut kept, mut left) = (Vec::new(), PROGRAM_BYTES_MAX);
+    for arg in args {
+        // Count a separator, so that empty arguments also count toward the limit.
+        let bytes = arg.len() + 1;
+        if bytes > left {
+            kept.push(format!("{}…", truncate_to(&arg, left.saturating_sub("…".len()))));
+            break;
+        }
+        left -= bytes;
+        kept.push(arg);
+    }
+    kept
+}
+
+#[cfg(test)]
+mod tests {
+    use phalanx_base::{Boot, Generation, NodeId};
+
+    use super::*;
+    use crate::lifecycle::EndSummary;
+    use crate::wire::CallId;
+
+    /// These encodings must never change. New variants are added after them.
+    #[test]
+    fn the_wire_format_is_pinned() {
+        let caller = Boot { node: NodeId::new("c").unwrap(), generation: Generation::from_u64(7) };
+        let query = TaskQuestion::Exit(TaskId(CallId { caller: caller.clone(), sequence: 300 }));
+        assert_eq!(postcard::to_stdvec(&query).unwrap(), [0, 1, b'c', 7, 0xac, 0x02]);
+        for (exit, bytes) in [
+            (None, &[0, 0][..]),
+            (Some(ProgramExit::Code(4)), &[0, 1, 0, 8]),
+            (Some(ProgramExit::Signal(9)), &[0, 1, 1, 18]),
+        ] {
+            assert_eq!(postcard::to_stdvec(&TaskAnswer::Exit(exit)).unwrap(), bytes);
+            assert_eq!(postcard::from_bytes(bytes), Ok(TaskAnswer::Exit(exit)));
+        }
+        let task = TaskId(CallId { caller, sequence: 300 });
+        let query = TaskQuestion::Note(task.clone());
+        assert_eq!(postcard::to_stdvec(&query).unwrap(), [1, 1, b'c', 7, 0xac, 0x02]);
+        let query = TaskQuestion::SetStopGrace { task: task.clone(), grace_ms: 9 };
+        assert_eq!(postcard::to_stdvec(&query).unwrap(), [3, 1, b'c', 7, 0xac, 0x02, 9]);
+        assert_eq!(postcard::to_stdvec(&TaskAnswer::StopGraceSet).unwrap(), [3]);
+        assert_eq!(
+            postcard::to_stdvec(&TaskQuestion::StopGracefully { default_grace_ms: 9 }).unwrap(),
+            [4, 9]
+        );
+        assert_eq!(postcard::to_stdvec(&TaskAnswer::Stopping { longest_grace_ms: 9 }).unwrap(), [4, 9]);
+        let query = TaskQuestion::Notes { ended: true, after: None };
+        assert_eq!(postcard::to_stdvec(&query).unwrap(), [2, 1, 0]);
+        let status = TaskEnding::new(&EndSummary::Done, Some(ProgramExit::Signal(9)), None);
+        let note = TaskNote { task, program: vec!["a".to_owned()], ending: Some(status) };
+        let bytes =
+            [&[1, b'c', 7, 0xac, 0x02, 1, 1, b'a', 1, 4, 17][..], b"killed by SIGKILL", &[1, 1, 18]].concat();
+        let one = TaskAnswer::Note(Some(note.clone()));
+        assert_eq!(postcard::to_stdvec(&one).unwrap(), [&[1, 1][..], &bytes].concat());
+        let page = TaskAnswer::Notes { notes: vec![note], more: false };
+        assert_eq!(postcard::to_stdvec(&page).unwrap(), [&[2, 1][..], &bytes, &[0]].concat());
+    }
+
+    #[test]
+    fn long_command_line_is_truncated() {
+        let args = |lengths: &[usize]| lengths.iter().map(|length| "ä".repeat(*length)).collect::<Vec<_>>();
+        assert_eq!(truncate_command_line(args(&[1, 0, 9])), args(&[1, 0, 9]));
+        for long in [args(&[PROGRAM_BYTES_MAX]), args(&[2_000, 47, 1, 9, 9]), vec![String::new(); 9_999]] {
+            let kept = truncate_command_line(long);
+            assert!(kept.last().unwrap().ends_with('…'), "{kept:?}");
+            assert!(kept.iter().map(String::len).sum::<usize>() + kept.len() <= PROGRAM_BYTES_MAX + 4);
+        }
+    }
+}

@@ -1,0 +1,258 @@
+//! Log maintenance: taking over orphaned records, rewriting restored ones, correcting timestamps, and
+//! compaction.
+
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use phalanx_base::{Boot, planted};
+
+use super::Metadata;
+use crate::Key;
+use crate::clock::WRITE_AHEAD_MS_MAX;
+use crate::config::Rule;
+use crate::origins::Retention;
+use crate::peer_clocks::ClockStatus;
+use crate::random::pick;
+use crate::record::{Content, Order, Record, Stamp};
+use crate::recovery::{Decision, REMOVAL_KEPT_MS};
+
+/// The interval at which the logs of departed nodes are checked.
+pub(super) const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval at which the local log is compacted. Compaction scans the whole log and is not urgent.
+pub(super) const COMPACT_INTERVAL: Duration = Duration::from_secs(60);
+/// How long a log is orphaned before its records are taken over. This lets the origin's last writes spread
+/// from the peers that received them.
+const TAKE_OVER_AFTER: Duration = Duration::from_secs(5);
+/// How long a record must have lost before it is vacated. By then the winner has reached every node, so no
+/// node is left with neither.
+const VACATE_AFTER: Duration = Duration::from_secs(600);
+
+impl Metadata {
+    /// Takes over records from orphaned logs, and drops the logs whose retention has expired.
+    pub(super) fn sweep(&mut self) {
+        for origin in self.replica.logs().keys().cloned().collect::<Vec<_>>() {
+            match self.origins.retention(self.now, &origin) {
+                Retention::Present => {}
+                Retention::Orphan { since, .. } if self.now < since + TAKE_OVER_AFTER => {}
+                Retention::Orphan { .. } => self.take_over(&origin, false),
+                Retention::Gone | Retention::Unknown => {
+                    self.take_over(&origin, true);
+                    self.replica.drop_log(&origin);
+                }
+            }
+        }
+        self.origins.forget(self.now);
+        self.peers.retain_refused(|origin| self.origins.retention(self.now, origin) == Retention::Present);
+    }
+
+    /// Copies the winning last-writer-wins records that no current node's log has from an orphaned log into
+    /// the local one, with their original timestamps. Normally it copies only this node's share. With
+    /// `is_expiring` it copies all of them, because other nodes may never have received this log.
+    fn take_over(&mut self, origin: &Boot, is_expiring: bool) {
+        let Some(log) = self.replica.logs().get(origin) else { return };
+        let mut taken = Vec::new();
+        for (key, record) in log.records() {
+            if self.is_worth_keeping(key, record)
+                && self.is_winner(origin, key, record)
+                && !self.is_kept_by_others(origin, key, record)
+                && (is_expiring || self.is_assigned_here(key))
+            {
+                taken.push((key.clone(), record.clone()));
+            }
+        }
+        self.append_all(taken);
+    }
+
+    fn is_worth_keeping(&self, key: &Key, record: &Record) -> bool {
+        let alone = self.replica.holders(key).len() <= 1;
+        self.replica.rule(key.table()) == Some(Rule::LastWriter)
+            && !record.is_vacant()
+            && !(record.is_dead() && self.is_expired(record) && alone)
+    }
+
+    fn is_winner(&self, origin: &Boot, key: &Key, record: &Record) -> bool {
+        let winner = self.replica.winner(key);
+        winner.and_then(|winner| self.replica.compare(key, (origin, record), winner)) == Some(Ordering::Equal)
+    }
+
+    fn is_kept_by_others(&self, origin: &Boot, key: &Key, record: &Record) -> bool {
+        self.replica.holders(key).iter().any(|holder| {
+            let other = self.replica.logs().get(holder).and_then(|log| log.record(key));
+            let order = other.and_then(|other| self.replica.compare(key, (holder, other), (origin, record)));
+            order.is_some_and(Ordering::is_ge)
+                && self.origins.retention(self.now, holder) == Retention::Present
+        })
+    }
+
+    fn is_assigned_here(&self, key: &Key) -> bool {
+        pick(key, self.origins.live()) == Some(&self.boot.node)
+    }
+
+    /// Discards or rewrites the restored records, once the peers have reported or the wait is over.
+    pub(super) fn advance_recovery(&mut self) {
+        let has_synced_all = self.recovery.is_listening() && self.has_synced_all();
+        let alone = self.origins.is_alone();
+        match self.recovery.decide(self.now, self.unix_ms, alone, has_synced_all) {
+            Decision::Wait => {}
+            Decision::Discard => self.replica.set_restored(BTreeMap::new()),
+            Decision::Rewrite { all } => self.rewrite_restored(all),
+        }
+        if std::mem::replace(&mut self.had_unconfirmed, self.replica.has_unconfirmed())
+            && !self.had_unconfirmed
+        {
+            // Peers are waiting for this before they consider themselves in sync.
+            self.is_announce_due = true;
+            self.flush_soon();
+        }
+        self.update_sync_status();
+    }
+
+    /// Rewrites restored records that no log has. Unless `all` is set, it rewrites only this node's share,
+    /// and the keys of which a log has an older record.
+    fn rewrite_restored(&mut self, all: bool) {
+        // Hold back timestamps far in the future while the time is unconfirmed. Peers would reject this
+        // node's log, and an operator may yet set the clock.
+        let is_certain = self.origins.is_alone() || self.is_time_confirmed();
+        let is_in_future = |record: &Record| !is_certain && self.is_ahead(record.timestamp.unix_ms);
+        let (mut written, mut waiting) = (Vec::new(), BTreeMap::new());
+        for (key, record) in self.replica.restored() {
+            if !self.replica.is_unconfirmed(key) || !self.is_worth_keeping(key, record) {
+                continue;
+            }
+            let is_mine = all || self.is_assigned_here(key) || !self.replica.holders(key).is_empty();
+            if is_mine && !is_in_future(record) {
+                written.push((key.clone(), record.clone()));
+            } else {
+                waiting.insert(key.clone(), record.clone());
+            }
+        }
+        if waiting.is_empty() {
+            self.recovery.finish();
+        }
+        // Append before dropping the restored copies, so that readers never see a record disappear.
+        self.append_all(written);
+        if waiting.len() < self.replica.restored().len() {
+            self.replica.set_restored(waiting);
+        }
+    }
+
+    fn append_all(&mut self, records: Vec<(Key, Record)>) {
+        for (key, record) in records {
+            if !self.replica.has_capacity(&key, &record) {
+                self.records_dropped += 1;
+                continue;
+            }
+            self.clock.observe(self.unix_ms, &record.timestamp);
+            self.append(&key, record);
+        }
+    }
+
+    /// Appends a record to the local log, and schedules a push.
+    pub(super) fn append(&mut self, key: &Key, record: Record) {
+        if self.replica.rule(key.table()) == Some(Rule::LastWriter) {
+            self.latest_unix_ms = self.latest_unix_ms.max(record.timestamp.unix_ms);
+        }
+        self.replica.append(key, record);
+        self.flush_soon();
+    }
+
+    /// Returns whether a timestamp is so far in the future that peers may reject it.
+    fn is_ahead(&self, unix_ms: u64) -> bool {
+        unix_ms > self.unix_ms.saturating_add(WRITE_AHEAD_MS_MAX)
+    }
+
+    /// Returns whether other clocks have confirmed the time that this node uses.
+    fn is_time_confirmed(&self) -> bool {
+        self.clocks.status(self.now, self.wall_unix_ms) != ClockStatus::Unknown
+    }
+
+    /// Rewrites the records that were written while this node's clock was far ahead, with corrected
+    /// timestamps. Otherwise peers would reject its log until that time arrives, and no node could overwrite
+    /// them.
+    pub(super) fn correct_timestamps(&mut self) {
+        if !self.is_ahead(self.latest_unix_ms) || !self.is_time_confirmed() || planted!("own-clock-only") {
+            return;
+        }
+        // For records from an earlier boot, the skew is at least the distance of the latest timestamp from
+        // now.
+        let set_back_ms = self.origin_ms_max.abs_diff(self.origin_ms).max(self.latest_unix_ms - self.unix_ms);
+        let is_last_writer = |key: &Key| self.replica.rule(key.table()) == Some(Rule::LastWriter);
+        let records = self.replica.own_log().records();
+        let future =
+            records.filter(|(key, record)| is_last_writer(key) && self.is_ahead(record.timestamp.unix_ms));
+        let future: Vec<(Key, Record)> = future.map(|(key, record)| (key.clone(), record.clone())).collect();
+        for (key, mut record) in future {
+            record.timestamp.unix_ms = record.timestamp.unix_ms.saturating_sub(set_back_ms).min(self.unix_ms);
+            self.replica.append(&key, record);
+        }
+        self.flush_soon();
+        self.clock.rewind(self.unix_ms);
+        self.origin_ms_max = self.origin_ms;
+        self.latest_unix_ms = self.unix_ms.saturating_add(WRITE_AHEAD_MS_MAX);
+    }
+
+    /// Compacts the local log.
+    pub(super) fn compact(&mut self) {
+        self.vacate();
+        // With a wrong clock, any tombstone could seem to have expired.
+        if self.clock_ahead_ms().is_none() {
+            self.discard_tombstones();
+        }
+    }
+
+    /// Replaces local records that have long lost to another log's with vacant ones.
+    fn vacate(&mut self) {
+        let mut losing = BTreeMap::new();
+        for (key, record) in self.replica.own_log().records() {
+            let lost = self.replica.winner(key).is_some_and(|(origin, _)| {
+                *origin != self.boot && self.origins.retention(self.now, origin) == Retention::Present
+            });
+            if lost && !record.is_vacant() && self.replica.rule(key.table()) != Some(Rule::Single) {
+                let since = self.losing.get(key).copied().unwrap_or(self.now);
+                losing.insert(key.clone(), since);
+            }
+        }
+        let now = self.now;
+        let old: Vec<Key> =
+            losing.extract_if(.., |_, since| now >= *since + VACATE_AFTER).map(|(key, _)| key).collect();
+        self.losing = losing;
+        for key in old {
+            let timestamp = Stamp { unix_ms: self.unix_ms, counter: 0, writer: self.boot.node.clone() };
+            let content = Content::Vacant;
+            self.replica.append(&key, Record { timestamp, order: Order::default(), content });
+            self.flush_soon();
+        }
+    }
+
+    /// Raises the watermark above expired tombstones. A tombstone that still hides another log's record is
+    /// rewritten above the watermark.
+    fn discard_tombstones(&mut self) {
+        let (mut watermark, mut needed) = (0, Vec::new());
+        for (version, key, record) in self.replica.own_log().dead() {
+            if !self.is_expired(record) {
+                break;
+            }
+            let hides = self.replica.holders(key).iter().any(|holder| *holder != self.boot);
+            if hides && !record.is_vacant() {
+                needed.push((version, key.clone(), record.clone()));
+            } else {
+                watermark = version;
+            }
+        }
+        if watermark == 0 {
+            return;
+        }
+        for (version, key, record) in needed {
+            if version < watermark {
+                self.replica.append(&key, record);
+            }
+        }
+        self.replica.with_own(|log| log.raise_watermark(watermark));
+        self.flush_soon();
+    }
+
+    fn is_expired(&self, record: &Record) -> bool {
+        record.timestamp.unix_ms.saturating_add(REMOVAL_KEPT_MS) <= self.unix_ms
+    }
+}

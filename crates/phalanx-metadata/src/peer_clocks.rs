@@ -1,0 +1,172 @@
+//! Compares this node's wall clock with those of the other control nodes.
+//!
+//! A wall clock may jump by hours and come back. The median of all clocks is then taken as correct: if most
+//! clocks agree it is one of them, and otherwise it is at least not the furthest off. This node uses the
+//! median until its own clock agrees again, so that its writes get correct timestamps. With only two clocks,
+//! the correct one cannot be determined.
+
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+use phalanx_base::NodeId;
+
+/// The largest difference at which two clocks agree. It equals the margin between `WRITE_AHEAD_MS_MAX` and
+/// the point at which a record is rejected.
+const AGREE_MS: u64 = 600_000;
+
+/// How much a peer's reported time must change to show that it comes from a running clock. It exceeds any
+/// rounding error.
+const RUNNING_MIN_MS: u64 = 100;
+
+/// The result of comparing this node's wall clock with the median of all clocks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ClockStatus {
+    /// The local clock agrees with the median.
+    InSync,
+    /// There is no reference: no other clock is known, or the two middle clocks disagree.
+    Unknown,
+    /// The median is this many milliseconds ahead of the local clock, or behind it if negative.
+    Skewed(i64),
+}
+
+/// The last time that a peer reported.
+#[derive(Debug)]
+struct Reading {
+    reported_unix_ms: u64,
+    /// The peer's clock extrapolated back to this node's start, or `None` until it is known to be running.
+    origin_ms: Option<i64>,
+}
+
+#[derive(Debug)]
+pub(crate) struct PeerClocks {
+    begin: Instant,
+    readings: BTreeMap<NodeId, Reading>,
+}
+
+impl PeerClocks {
+    pub(crate) fn new(begin: Instant) -> Self {
+        Self { begin, readings: BTreeMap::new() }
+    }
+
+    /// Extrapolates a clock reading back to this node's start. The result is constant for a clock that does
+    /// not jump.
+    pub(crate) fn origin_ms(&self, now: Instant, unix_ms: u64) -> i64 {
+        let elapsed = i64::try_from(now.saturating_duration_since(self.begin).as_millis());
+        i64::try_from(unix_ms).unwrap_or(i64::MAX).saturating_sub(elapsed.unwrap_or(i64::MAX))
+    }
+
+    /// Records the end of a peer's tombstone coverage as a reading of its clock. A peer that has just started
+    /// repeats a fixed time instead, which is ignored unless it agrees with the local clock.
+    pub(crate) fn record(&mut self, now: Instant, own_unix_ms: u64, from: &NodeId, reported_unix_ms: u64) {
+        let (own, theirs) = (self.origin_ms(now, own_unix_ms), self.origin_ms(now, reported_unix_ms));
+        let before = self.readings.get(from);
+        let is_running =
+            before.is_some_and(|before| reported_unix_ms.abs_diff(before.reported_unix_ms) > RUNNING_MIN_MS);
+        let origin_ms = (is_running || agree(own, theirs)).then_some(theirs);
+        self.readings.insert(from.clone(), Reading { reported_unix_ms, origin_ms });
+    }
+
+    /// Drops a peer's reading when a link to it comes up or the last one is lost, because it may have
+    /// restarted or had its clock set unnoticed.
+    pub(crate) fn forget(&mut self, node: &NodeId) {
+        self.readings.remove(node);
+    }
+
+    /// Returns how far each running peer clock is ahead of the local one.
+    fn ahead(&self, now: Instant, unix_ms: u64) -> impl Iterator<Item = i64> {
+        let own = self.origin_ms(now, unix_ms);
+        let origins = self.readings.values().filter_map(|reading| reading.origin_ms);
+        origins.map(move |theirs| theirs.saturating_sub(own))
+    }
+
+    pub(crate) fn status(&self, now: Instant, unix_ms: u64) -> ClockStatus {
+        let mut ahead: Vec<i64> = self.ahead(now, unix_ms).chain([0]).collect();
+        ahead.sort_unstable();
+        let (lower, upper) = (ahead[(ahead.len() - 1) / 2], ahead[ahead.len() / 2]);
+        match ahead.len() {
+            1 => ClockStatus::Unknown,
+            _ if !agree(lower, upper) => ClockStatus::Unknown,
+            _ if agree(lower, 0) || agree(upper, 0) => ClockStatus::InSync,
+            _ => ClockStatus::Skewed(lower),
+        }
+    }
+
+    /// Returns how far the median of the peers' clocks is ahead of the local one.
+    fn median(&self, now: Instant, unix_ms: u64) -> Option<i64> {
+        let mut ahead: Vec<i64> = self.ahead(now, unix_ms).collect();
+        let median = ahead.len() / 2;
+        (!ahead.is_empty()).then(|| *ahead.select_nth_unstable(median).1)
+    }
+
+    /// Returns how far the local clock is ahead of the peers' median, if it disagrees with the median of all
+    /// clocks or with every peer.
+    pub(crate) fn ahead_ms(&self, now: Instant, unix_ms: u64) -> Option<i64> {
+        let is_off = match self.status(now, unix_ms) {
+            ClockStatus::Skewed(_) => true,
+            ClockStatus::InSync | ClockStatus::Unknown => {
+                !self.ahead(now, unix_ms).any(|ahead| agree(ahead, 0))
+            }
+        };
+        self.median(now, unix_ms).filter(|_| is_off).map(i64::saturating_neg)
+    }
+}
+
+/// Returns whether two simultaneous clock readings agree.
+pub(crate) fn agree(one_ms: i64, other_ms: i64) -> bool {
+    one_ms.abs_diff(other_ms) <= AGREE_MS
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+
+    const HOUR_MS: i64 = 3_600_000;
+    const NOON: u64 = 1_700_000_000_000;
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "an origin for manual time")]
+    fn median_clock_is_trusted_but_two_clocks_are_undecided() {
+        let begin = Instant::now();
+        let mut clocks = PeerClocks::new(begin);
+        let id = |name: &str| NodeId::new(name).unwrap();
+        let at = |seconds: u64| (begin + Duration::from_secs(seconds), NOON + seconds * 1_000);
+        let report = |clocks: &mut PeerClocks, name: &str, seconds: u64, ahead_ms: i64| {
+            let (now, unix_ms) = at(seconds);
+            clocks.record(now, unix_ms, &id(name), unix_ms.saturating_add_signed(ahead_ms));
+        };
+        let status = |clocks: &PeerClocks, ahead_ms: i64| {
+            let (now, unix_ms) = at(9);
+            let unix_ms = unix_ms.saturating_add_signed(ahead_ms);
+            (clocks.status(now, unix_ms), clocks.ahead_ms(now, unix_ms))
+        };
+        assert_eq!(status(&clocks, 0), (ClockStatus::Unknown, None));
+        report(&mut clocks, "b", 1, 0);
+        assert_eq!(status(&clocks, 0), (ClockStatus::InSync, None));
+        assert_eq!(
+            status(&clocks, 5 * HOUR_MS),
+            (ClockStatus::Unknown, Some(5 * HOUR_MS)),
+            "two clocks cannot decide which is wrong"
+        );
+        report(&mut clocks, "c", 1, 0);
+        assert_eq!(status(&clocks, 5 * HOUR_MS), (ClockStatus::Skewed(-5 * HOUR_MS), Some(5 * HOUR_MS)));
+        assert_eq!(status(&clocks, -5 * HOUR_MS), (ClockStatus::Skewed(5 * HOUR_MS), Some(-5 * HOUR_MS)));
+        report(&mut clocks, "c", 2, HOUR_MS);
+        assert_eq!(status(&clocks, 0), (ClockStatus::InSync, None), "only the clock of c is wrong");
+        let (ahead, behind) = (24 * HOUR_MS, -16 * HOUR_MS);
+        assert_eq!(status(&clocks, behind), (ClockStatus::Skewed(-behind), Some(behind - HOUR_MS)));
+        report(&mut clocks, "c", 3, ahead);
+        assert_eq!(
+            status(&clocks, behind).0,
+            ClockStatus::Skewed(-behind),
+            "the median of three different clocks is trusted"
+        );
+        assert_eq!(status(&clocks, 0), (ClockStatus::InSync, None));
+        clocks.forget(&id("b"));
+        clocks.forget(&id("c"));
+        // A peer that has just started reports when it was stopped, not the current time.
+        let (now, unix_ms) = at(3);
+        (0..2).for_each(|_| clocks.record(now, unix_ms, &id("b"), NOON - 9_000_000));
+        assert_eq!(status(&clocks, 0), (ClockStatus::Unknown, None));
+    }
+}

@@ -1,0 +1,281 @@
+//! Handling of CONNECT: accepts or refuses a client and resumes its session.
+
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use phalanx_topics::{Exchange, Now, SubscriberId};
+
+use super::client::{Client, Connection};
+use super::id_conflict::{TakeoverStreak, Takeovers};
+use super::migration::PendingConnection;
+use super::replies::Replies;
+use super::settings::{KEEP_ALIVE_MAX, TOPIC_ALIASES_MAX};
+use super::{Clients, ConnectionId, Output, Peer};
+use crate::access::Identity;
+use crate::codec::{ConnAck, Connect, PACKET_BYTES_MAX, Reason, Version, connack, refusal};
+
+/// The reason why the listener refuses a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Refused {
+    /// The user name or password is wrong.
+    BadCredentials,
+    /// The client is not authorized to connect.
+    NotAuthorized,
+    /// This node is not accepting clients at the moment.
+    Unavailable,
+    /// This node has too many clients.
+    Busy,
+}
+
+impl Clients {
+    /// Encodes the CONNACK for a client that the listener refuses. Close the connection after writing it.
+    #[must_use]
+    pub fn refusal(connect: &Connect, why: Refused) -> Bytes {
+        refuse(
+            connect,
+            match why {
+                Refused::BadCredentials => Reason::BAD_CREDENTIALS,
+                Refused::NotAuthorized => Reason::NOT_AUTHORIZED,
+                Refused::Unavailable => Reason::SERVER_UNAVAILABLE,
+                Refused::Busy => Reason::SERVER_BUSY,
+            },
+        )
+    }
+
+    /// Handles the CONNECT of an authenticated client.
+    pub fn connect(
+        &mut self,
+        now: Now,
+        exchange: &mut Exchange,
+        connection: ConnectionId,
+        from: Peer,
+        mut connect: Connect,
+    ) {
+        if let Some(reason) = self.refusal_reason(&connect, &from) {
+            self.closing.push_back(Output::Close(connection, refuse(&connect, reason)));
+            return;
+        }
+        let mut ack = ConnAck::default();
+        if connect.client_id.is_empty() {
+            connect.client_id = self.new_id(&from.identity);
+            ack.assigned_id = Some(connect.client_id.clone());
+        }
+        let pending = PendingConnection { connection, from, connect };
+        let id = &pending.connect.client_id;
+        let here = self.registry.find(id).and_then(|subscriber| self.registry.get(subscriber));
+        let is_here = here.is_some_and(|client| client.outbound.is_none() && client.gate.is_none());
+        if is_here || ack.assigned_id.is_some() {
+            self.serve(now, exchange, pending, ack, None);
+        } else if let Some(pending) = self.claim_session(now, pending) {
+            let id = &pending.connect.client_id;
+            if self.registry.find(id).is_none() {
+                // There is no other node to ask, so use this node's mirror of the session if it has one.
+                self.restore_mirror(now, exchange, id);
+            }
+            self.serve(now, exchange, pending, ack, None);
+        }
+    }
+
+    /// Accepts a pending connection once the migration of its session has finished.
+    pub(super) fn admit(
+        &mut self,
+        now: Now,
+        exchange: &mut Exchange,
+        pending: PendingConnection,
+        takeovers: Option<Takeovers>,
+    ) {
+        // Check again, because the state may have changed during the migration.
+        if let Some(reason) = self.refusal_reason(&pending.connect, &pending.from) {
+            self.closing.push_back(Output::Close(pending.connection, refuse(&pending.connect, reason)));
+            return;
+        }
+        self.serve(now, exchange, pending, ConnAck::default(), takeovers);
+    }
+
+    /// Refuses a pending connection because a newer one has the same client ID.
+    pub(super) fn refuse_superseded(&mut self, pending: &PendingConnection) {
+        self.counters.taken_over += 1;
+        let mut out = BytesMut::new();
+        // CONNACK has no reason code for a takeover.
+        let text = "a newer connection has this client ID: give each client a unique ID";
+        refusal(&mut out, pending.connect.version, Reason::SERVER_BUSY, Some(text));
+        self.closing.push_back(Output::Close(pending.connection, out.freeze()));
+    }
+
+    /// Resumes or creates the client's session on this node, and attaches the connection to it.
+    fn serve(
+        &mut self,
+        now: Now,
+        exchange: &mut Exchange,
+        pending: PendingConnection,
+        mut ack: ConnAck,
+        takeovers: Option<Takeovers>,
+    ) {
+        let PendingConnection { connection, from, connect } = pending;
+        let here = self.registry.find(&connect.client_id);
+        let takeovers = here.and_then(|subscriber| self.take_over(now, exchange, subscriber)).or(takeovers);
+        let streak = takeovers
+            .and_then(|takeovers| self.record_takeover(now, &connect.client_id, from.address, takeovers));
+        // A different user with the same client ID must not inherit the session.
+        if let Some(subscriber) = self.registry.find(&connect.client_id)
+            && self
+                .registry
+                .get(subscriber)
+                .is_some_and(|client| connect.clean_start || client.identity.user != from.identity.user)
+        {
+            self.end_session(now, exchange, subscriber);
+        }
+        let subscriber = match self.registry.find(&connect.client_id) {
+            Some(subscriber) => {
+                ack.session_present = true;
+                subscriber
+            }
+            None => {
+                let (id, identity) = (Arc::from(connect.client_id.as_str()), from.identity.clone());
+                self.registry.insert(|subscriber| Client::new(subscriber, id, identity, &self.access))
+            }
+        };
+        if let Some(client) = self.registry.get_mut(subscriber) {
+            client.takeover_streak = streak;
+        }
+        self.attach(now, connection, subscriber, from, connect, ack);
+    }
+
+    /// Closes a client's connection because a new one takes over its session. Returns the updated takeover
+    /// count, or `None` if the client was not connected.
+    pub(super) fn take_over(
+        &mut self,
+        now: Now,
+        exchange: &mut Exchange,
+        subscriber: SubscriberId,
+    ) -> Option<Takeovers> {
+        let client = self.registry.get(subscriber)?;
+        let takeovers =
+            TakeoverStreak::next(client.takeover_streak, now, client.connection.as_ref()?.address);
+        self.counters.taken_over += 1;
+        self.close(now, exchange, subscriber, Reason::SESSION_TAKEN_OVER);
+        Some(takeovers)
+    }
+
+    /// Returns the reason code with which a CONNECT must be refused, if any.
+    fn refusal_reason(&self, connect: &Connect, from: &Peer) -> Option<Reason> {
+        if self.shutdown.is_some() {
+            return Some(Reason::SERVER_SHUTTING_DOWN);
+        }
+        if connect.authentication_method.is_some() {
+            return Some(Reason::BAD_AUTHENTICATION_METHOD);
+        }
+        if connect.client_id.is_empty() && connect.version == Version::V311 && !connect.clean_start {
+            return Some(Reason::CLIENT_ID_NOT_VALID);
+        }
+        if self.registry.len() >= self.settings.clients_max
+            && self.registry.find(&connect.client_id).is_none()
+        {
+            return Some(Reason::SERVER_BUSY);
+        }
+        let will = connect.will.as_ref()?;
+        let permit = self.access.rules.permit(&connect.client_id, &from.identity);
+        (!permit.may_publish(&will.topic)).then_some(Reason::NOT_AUTHORIZED)
+    }
+
+    /// Generates an unused client ID that cannot be guessed from other IDs.
+    fn new_id(&mut self, identity: &Identity) -> String {
+        // Add the user name as a prefix, because a client that authenticated only as a user can reconnect
+        // only with such an ID.
+        let owner = identity.user.as_ref().filter(|_| !identity.is_open);
+        let prefix = owner.map_or_else(|| "auto-".to_owned(), |user| format!("{user}:"));
+        loop {
+            self.assigned_ids += 1;
+            let half = |index: u8| {
+                let mut hasher = DefaultHasher::new();
+                (self.seed, self.assigned_ids, index).hash(&mut hasher);
+                hasher.finish()
+            };
+            let id = format!("{prefix}{:016x}{:016x}", half(0), half(1));
+            if self.registry.find(&id).is_none() {
+                return id;
+            }
+        }
+    }
+
+    /// Adds the server's limits to a CONNACK.
+    fn with_limits(&self, ack: ConnAck) -> ConnAck {
+        ConnAck {
+            receive_maximum: self.settings.window,
+            maximum_packet_size: PACKET_BYTES_MAX as u32,
+            topic_alias_maximum: TOPIC_ALIASES_MAX,
+            ..ack
+        }
+    }
+
+    /// Attaches a connection to a session and queues the CONNACK.
+    fn attach(
+        &mut self,
+        now: Now,
+        connection: ConnectionId,
+        subscriber: SubscriberId,
+        from: Peer,
+        connect: Connect,
+        ack: ConnAck,
+    ) {
+        let mut ack = self.with_limits(ack);
+        let Some(client) = self.registry.get_mut(subscriber) else { return };
+        client.since_unix_ms = now.unix_ms;
+        client.identify(from.identity, &self.access);
+        let expiry_max = u32::try_from(self.settings.session_expiry_max.as_secs()).unwrap_or(u32::MAX);
+        client.session_expiry = connect.session_expiry.min(expiry_max);
+        ack.session_expiry =
+            (client.session_expiry < connect.session_expiry).then_some(client.session_expiry);
+        let mut keep_alive = connect.keep_alive;
+        if connect.version == Version::V5 && !(1..=KEEP_ALIVE_MAX).contains(&keep_alive) {
+            keep_alive = KEEP_ALIVE_MAX;
+            ack.keep_alive = Some(keep_alive);
+        }
+        let has_own_topics = !connect.client_id.contains(['+', '#', '/']);
+        ack.response_information = (connect.wants_response_information && has_own_topics)
+            .then(|| format!("clients/{}/", connect.client_id));
+        let mut out = BytesMut::new();
+        connack(&mut out, connect.version, &ack);
+        client.will = connect.will;
+        (client.will_at, client.ends_at, client.grace_until) = (None, None, None);
+        client.connection = Some(Connection {
+            id: connection,
+            address: from.address,
+            version: connect.version,
+            out,
+            tail: None,
+            is_writing: false,
+            is_held: true,
+            idle_timeout: (keep_alive > 0).then(|| Duration::from_millis(u64::from(keep_alive) * 1_500)),
+            since_unix_ms: now.unix_ms,
+            last_received_at: now.at,
+            window: usize::from(connect.receive_maximum.min(self.settings.window)),
+            packet_bytes_max: connect.maximum_packet_size.map_or(usize::MAX, |bytes| bytes as usize),
+            aliases: BTreeMap::new(),
+            outbound_aliases: BTreeMap::new(),
+            outbound_aliases_max: connect.topic_alias_maximum.min(TOPIC_ALIASES_MAX),
+            receiving: 0,
+            acks: Replies::default(),
+            subacks: Replies::default(),
+            mirrored_subscribes: 0,
+            pending_filters: 0,
+        });
+        client.resume_sharing(&mut self.members);
+        let id = client.id.clone();
+        self.registry.add_connection(connection, subscriber);
+        self.arm(subscriber);
+        self.remove_mirror(&id);
+        self.schedule_mirror(subscriber);
+    }
+}
+
+/// Encodes a CONNACK that refuses the connection.
+fn refuse(connect: &Connect, reason: Reason) -> Bytes {
+    let mut out = BytesMut::new();
+    refusal(&mut out, connect.version, reason, None);
+    out.freeze()
+}

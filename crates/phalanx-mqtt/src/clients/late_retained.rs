@@ -1,0 +1,65 @@
+//! Delivery of retained messages that are replicated to this node just after a client has subscribed.
+
+use std::collections::BTreeSet;
+use std::mem;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use phalanx_topics::{Delivery, Exchange, Message, Now, TopicName};
+
+use super::Clients;
+
+/// How long after a SUBSCRIBE a client is still sent retained messages that arrive late from other nodes.
+const LATE_MAX: Duration = Duration::from_secs(5);
+
+/// The maximum number of topics tracked per client. On further topics, a message may be delivered twice: live
+/// and as retained.
+const SEEN_MAX: usize = 1_000;
+
+/// Tracks which retained messages a client has received since its recent SUBSCRIBE.
+#[derive(Debug)]
+pub(super) struct SeenRetained {
+    until: Instant,
+    /// The topics whose retained message the client already has.
+    topics: BTreeSet<TopicName>,
+}
+
+impl SeenRetained {
+    pub(super) fn new(now: Now) -> Self {
+        Self { until: now.at + LATE_MAX, topics: BTreeSet::new() }
+    }
+
+    pub(super) fn until(&self) -> Instant {
+        self.until
+    }
+
+    pub(super) fn add(&mut self, topic: &TopicName) {
+        if self.topics.len() < SEEN_MAX {
+            self.topics.insert(topic.clone());
+        }
+    }
+
+    pub(super) fn has(&self, topic: &TopicName) -> bool {
+        self.topics.contains(topic)
+    }
+}
+
+impl Clients {
+    /// Handles a retained message from another node, as returned by [`Exchange::poll_retained`]. Delivers it
+    /// to recent subscribers that do not have the topic's retained message yet.
+    pub fn hear_retained(&mut self, now: Now, exchange: &Exchange, message: &Arc<Message>) {
+        // Until the initial sync is done, subscribers wait and then get all retained messages.
+        if self.late_retained_until.is_none_or(|until| until <= now.at) || !exchange.knows_retained() {
+            return;
+        }
+        let mut deliveries = mem::take(&mut self.deliveries);
+        exchange.find_subscribers(message, &mut deliveries);
+        for delivery in deliveries.drain(..).filter(|delivery| delivery.to.0.is_multiple_of(2)) {
+            let seen = self.registry.get(delivery.to).and_then(|client| client.seen_retained.as_ref());
+            if seen.is_some_and(|seen| seen.until > now.at && !seen.has(&message.topic)) {
+                self.accept(now, Delivery { retain: true, ..delivery });
+            }
+        }
+        self.deliveries = deliveries;
+    }
+}

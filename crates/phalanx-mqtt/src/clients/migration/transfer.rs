@@ -1,0 +1,292 @@
+//! The receiving side of a session migration: fetches the session page by page, then accepts the client.
+
+use std::collections::BTreeSet;
+
+use phalanx_base::{NodeId, planted};
+use phalanx_topics::{Exchange, Now, Receipt};
+
+use super::claims::MIGRATION_TIMEOUT;
+use super::inbound::Step;
+use super::restore::Scope;
+use super::wire::{Reply, Request};
+use crate::clients::Clients;
+
+impl Clients {
+    /// Starts to fetch the session from the next holder, or finishes if none is left. There are several
+    /// holders only after a network partition.
+    pub(super) fn fetch_next_holder(&mut self, now: Now, exchange: &mut Exchange, number: u64) {
+        let Some(arrival) = self.migrations.arrivals.get_mut(&number) else { return };
+        let Some((_, former)) = arrival.holders.last().cloned() else {
+            return self.finish_inbound(now, exchange, number);
+        };
+        (arrival.step, arrival.page) = (Step::Fetching, 0);
+        let request = Request::Page { migration: arrival.claim.migration.clone(), page: 0, marks: None };
+        self.migrations.send_request(former, request);
+    }
+
+    pub(super) fn handle_page(
+        &mut self,
+        now: Now,
+        exchange: &mut Exchange,
+        number: u64,
+        from: NodeId,
+        reply: Option<Reply>,
+    ) {
+        let Some(Reply::Page { items, is_last }) = reply else {
+            return self.handle_holder_lost(now, exchange, number, reply.is_none());
+        };
+        let Some(arrival) = self.migrations.arrivals.get_mut(&number) else { return };
+        arrival.page += 1;
+        arrival.ends_at = now.at + MIGRATION_TIMEOUT;
+        let (has_marks, is_drained) = (!arrival.marks.is_empty() || arrival.is_merged, items.is_empty());
+        let scope = if has_marks { Scope::Messages } else { Scope::All };
+        let (subscriber, id, is_new) =
+            (arrival.subscriber, arrival.claim.client.clone(), arrival.subscriber.is_none());
+        let (subscriber, known) = self.restore_items(now, exchange, subscriber, &id, scope, items);
+        if is_new && let Some(client) = subscriber.and_then(|subscriber| self.registry.get_mut(subscriber)) {
+            client.gate = Some(Box::default());
+        }
+        let Some(arrival) = self.migrations.arrivals.get_mut(&number) else { return };
+        arrival.subscriber = subscriber;
+        arrival.routes_receipt = known.or(arrival.routes_receipt);
+        let migration = arrival.claim.migration.clone();
+        if is_last || arrival.step == Step::Fetching && is_drained && has_marks {
+            return self.finish_fetch(number);
+        }
+        if arrival.step == Step::Fetching && is_drained {
+            return match arrival.routes_receipt {
+                Some(_) => arrival.step = Step::Announcing,
+                None => self.request_marks(now, exchange, number),
+            };
+        }
+        let marks = (arrival.step == Step::Finishing).then(|| arrival.marks.clone());
+        let request = Request::Page { migration, page: arrival.page, marks };
+        self.migrations.send_request(from, request);
+    }
+
+    /// Handles a completely fetched session. This node may fail as soon as the client is accepted, and that
+    /// must neither lose subscriptions nor redeliver messages. So the backup node mirrors the session first,
+    /// and then the old node deletes it.
+    fn finish_fetch(&mut self, number: u64) {
+        let Some(arrival) = self.migrations.arrivals.get_mut(&number) else { return };
+        arrival.step = Step::Mirroring;
+        let Some(client) = arrival.subscriber.and_then(|subscriber| self.registry.get_mut(subscriber)) else {
+            self.migrations.ready.insert(number);
+            return;
+        };
+        if let Some(gate) = &mut client.gate {
+            gate.is_complete = true;
+        }
+        let subscriber = client.subscriber;
+        self.schedule_mirror(subscriber);
+    }
+
+    /// Tells the old node to delete the session, now that the backup node has mirrored it.
+    fn release_old_node(&mut self, number: u64) {
+        let Some(arrival) = self.migrations.arrivals.get_mut(&number) else { return };
+        arrival.step = Step::Releasing;
+        if let Some((_, former)) = arrival.holders.last().cloned() {
+            let request = Request::Done(arrival.claim.migration.clone());
+            self.migrations.send_request(former, request);
+        }
+    }
+
+    /// Continues a migration after the old node has deleted the session or has died.
+    pub(super) fn handle_released(
+        &mut self,
+        now: Now,
+        exchange: &mut Exchange,
+        number: u64,
+        former: &NodeId,
+    ) {
+        let Some(arrival) = self.migrations.arrivals.get_mut(&number) else { return };
+        if arrival.step == Step::Releasing && arrival.holders.pop_if(|(_, node)| node == former).is_some() {
+            self.fetch_next_holder(now, exchange, number);
+        }
+    }
+
+    /// Handles a holder that failed or no longer has the session. The fetched state is kept only if it
+    /// includes all subscriptions; otherwise the claim restarts.
+    fn handle_holder_lost(&mut self, now: Now, exchange: &mut Exchange, number: u64, is_unreachable: bool) {
+        let Some(arrival) = self.migrations.arrivals.get_mut(&number) else { return };
+        let Some((_, former)) = arrival.holders.pop() else { return };
+        let gate = arrival
+            .subscriber
+            .and_then(|subscriber| self.registry.get(subscriber))
+            .and_then(|client| client.gate.as_ref());
+        let is_complete = arrival.is_merged || gate.is_some_and(|gate| gate.is_complete);
+        if is_complete || is_unreachable && arrival.step == Step::Finishing {
+            // The old node may still be alive. Tell it to delete the session so that its messages are not
+            // delivered again.
+            let request = Request::Done(arrival.claim.migration.clone());
+            self.migrations.send_request(former, request);
+            self.fetch_next_holder(now, exchange, number);
+        } else {
+            arrival.unreachable.extend(is_unreachable.then_some(former));
+            self.restart_claim(now, exchange, number);
+        }
+    }
+
+    /// Resumes the migrations that waited for `receipt`, now that other nodes know their subscriptions.
+    pub(in crate::clients) fn handle_routes_announced(&mut self, receipt: Receipt) {
+        for (number, arrival) in &mut self.migrations.arrivals {
+            if arrival.routes_receipt.take_if(|known| *known == receipt).is_some()
+                && arrival.step == Step::Announcing
+            {
+                self.migrations.ready.insert(*number);
+            }
+        }
+    }
+
+    /// Advances a migration that was unblocked by something other than a response.
+    pub(super) fn advance_inbound(&mut self, now: Now, exchange: &mut Exchange, number: u64) {
+        match self.migrations.arrivals.get(&number).map(|arrival| arrival.step) {
+            Some(Step::Announcing) => self.request_marks(now, exchange, number),
+            Some(Step::Mirroring) => self.release_old_node(number),
+            Some(Step::AwaitingMarks) => self.finish_inbound(now, exchange, number),
+            _ => {}
+        }
+    }
+
+    /// Asks all nodes to put a mark in their message streams to the old node and to this one.
+    fn request_marks(&mut self, now: Now, exchange: &mut Exchange, number: u64) {
+        let Some(me) = self.migrations.me.as_ref().map(|me| me.node.clone()) else { return };
+        let peers: BTreeSet<NodeId> = self.migrations.capable_peers().cloned().collect();
+        let Some(arrival) = self.migrations.arrivals.get_mut(&number) else { return };
+        let Some((_, former)) = arrival.holders.last().cloned() else { return };
+        let migration = arrival.claim.migration.clone();
+        (arrival.step, arrival.outstanding) = (Step::Marking, peers.len());
+        if let Some(gate) = arrival
+            .subscriber
+            .and_then(|subscriber| self.registry.get_mut(subscriber))
+            .and_then(|it| it.gate.as_mut())
+        {
+            let closed_for = peers.iter().cloned().chain([me.clone()]).collect();
+            gate.close_for(if planted!("no-marks") { BTreeSet::new() } else { closed_for });
+        }
+        for node in peers {
+            self.migrations
+                .send_request(node, Request::Mark { migration: migration.clone(), former: former.clone() });
+        }
+        let is_marked = self.mark(now, exchange, &migration, &former);
+        self.record_mark(number, me, is_marked);
+    }
+
+    pub(super) fn handle_mark_reply(&mut self, number: u64, from: NodeId, is_marked: bool) {
+        let Some(arrival) = self.migrations.arrivals.get_mut(&number) else { return };
+        arrival.outstanding -= 1;
+        self.record_mark(number, from, is_marked);
+    }
+
+    /// Records whether `node` has sent its mark. Without a mark, it is unknown which of its messages the old
+    /// node forwards, so the gate opens for it.
+    fn record_mark(&mut self, number: u64, node: NodeId, is_marked: bool) {
+        let Some(arrival) = self.migrations.arrivals.get_mut(&number) else { return };
+        if is_marked {
+            arrival.marks.push(node);
+        } else if let Some(gate) = arrival
+            .subscriber
+            .and_then(|subscriber| self.registry.get_mut(subscriber))
+            .and_then(|client| client.gate.as_mut())
+        {
+            gate.open_for(&node);
+        }
+        if arrival.outstanding == 0
+            && let Some((_, former)) = arrival.holders.last().cloned()
+        {
+            arrival.step = Step::Finishing;
+            let marks = if planted!("no-marks") { Vec::new() } else { arrival.marks.clone() };
+            let request = Request::Page {
+                migration: arrival.claim.migration.clone(),
+                page: arrival.page,
+                marks: Some(marks),
+            };
+            self.migrations.send_request(former, request);
+        }
+    }
+
+    /// Completes an inbound migration once the remaining marks have arrived or timed out, and accepts the
+    /// waiting connection.
+    fn finish_inbound(&mut self, now: Now, exchange: &mut Exchange, number: u64) {
+        let Some(arrival) = self.migrations.arrivals.get_mut(&number) else { return };
+        let gate = arrival
+            .subscriber
+            .and_then(|subscriber| self.registry.get_mut(subscriber))
+            .and_then(|client| client.gate.as_mut());
+        if let Some(gate) = gate
+            && arrival.ends_at > now.at
+            && gate.is_closed()
+        {
+            // Wait for the marks: the old node has already forwarded the messages that precede them.
+            arrival.step = Step::AwaitingMarks;
+            return;
+        }
+        let Some(arrival) = self.migrations.arrivals.remove(&number) else { return };
+        self.migrations.by_client.remove(&arrival.claim.client);
+        match arrival.subscriber {
+            Some(subscriber) => {
+                self.counters.moved += 1;
+                let gate = self.registry.get_mut(subscriber).and_then(|client| client.gate.take());
+                let mut after_mark = gate.map(|gate| gate.after_mark).unwrap_or_default();
+                while let Some(delivery) = after_mark.pop() {
+                    self.accept(now, delivery);
+                }
+            }
+            // The session is migrating to the node of the newer connection.
+            None if arrival.is_superseded => {}
+            // The node that claimed this node's session did not fetch it.
+            None => {
+                let here = self
+                    .registry
+                    .find(&arrival.claim.client)
+                    .and_then(|subscriber| self.registry.get(subscriber));
+                let migration =
+                    here.and_then(|client| client.outbound.as_ref()).map(|outbound| outbound.id().clone());
+                migration.into_iter().for_each(|migration| self.cancel_outbound(now, exchange, &migration));
+            }
+        }
+        match arrival.pending {
+            Some(pending) if arrival.is_superseded => self.refuse_superseded(&pending),
+            Some(pending) => self.admit(now, exchange, pending, arrival.takeovers),
+            None => {}
+        }
+        for (request, claim) in arrival.newer_claims {
+            self.handle_claim(now, exchange, request, claim);
+        }
+    }
+
+    /// Ends the inbound migrations that have timed out.
+    pub(in crate::clients) fn expire_inbound(&mut self, now: Now, exchange: &mut Exchange) {
+        let late = self.migrations.arrivals.iter().filter(|(_, arrival)| arrival.ends_at <= now.at);
+        for number in late.map(|(number, _)| *number).collect::<Vec<_>>() {
+            self.counters.incomplete += 1;
+            let Some(arrival) = self.migrations.arrivals.get_mut(&number) else { continue };
+            if arrival.step == Step::Fetching {
+                self.handle_holder_lost(now, exchange, number, true);
+                continue;
+            }
+            // Keep what has arrived and delete the rest. Fetching the rest later would deliver everything
+            // again.
+            if !matches!(arrival.step, Step::Claiming | Step::Releasing)
+                && let Some((_, former)) = arrival.holders.pop()
+            {
+                let request = Request::Done(arrival.claim.migration.clone());
+                self.migrations.send_request(former, request);
+            }
+            self.finish_inbound(now, exchange, number);
+        }
+    }
+
+    /// Stops waiting for marks from nodes that have died.
+    pub(super) fn drop_dead_mark_senders(&mut self) {
+        let live: BTreeSet<NodeId> = self.migrations.live_nodes().cloned().collect();
+        for (number, arrival) in &self.migrations.arrivals {
+            let client = arrival.subscriber.and_then(|subscriber| self.registry.get_mut(subscriber));
+            if let Some(gate) = client.and_then(|client| client.gate.as_mut()) {
+                gate.keep_closed_for(&live);
+                self.migrations.ready.extend((arrival.step == Step::AwaitingMarks).then_some(*number));
+            }
+        }
+        self.migrations.marked.extend(self.migrations.outbound.keys().cloned());
+    }
+}

@@ -1,0 +1,191 @@
+//! Handling of PUBLISH packets from clients, and of their acknowledgements for outgoing messages.
+
+use std::mem;
+use std::time::Duration;
+
+use phalanx_topics::{Exchange, Message, Now, PublishError, Qos, Receipt, SubscriberId, TopicName};
+
+use super::Clients;
+use super::client::{Client, Connection, Received};
+use super::replies::{ReplyKind, Waiter};
+use super::settings::TOPIC_ALIASES_MAX;
+use crate::codec::{Ack, AckKind, Packet, Publish, Reason, Version, ack, ping_response};
+
+impl Clients {
+    pub(super) fn publish(
+        &mut self,
+        now: Now,
+        exchange: &mut Exchange,
+        subscriber: SubscriberId,
+        publish: Publish,
+    ) {
+        let Some(client) = self.registry.get_mut(subscriber) else { return };
+        let Some(link) = &mut client.connection else { return };
+        let Publish { id, qos, retain, expiry, properties, payload, .. } = publish;
+        let topic = match link.topic(publish.topic, publish.alias) {
+            Ok(topic) => topic,
+            Err(reason) => return self.close(now, exchange, subscriber, reason),
+        };
+        let kind = if qos == Qos::ExactlyOnce { AckKind::PubRec } else { AckKind::PubAck };
+        let connection = link.id;
+        if qos != Qos::AtMostOnce {
+            // MQTT 3.1.1 has no Receive Maximum, so only the number of packet IDs limits such a client.
+            let window = if link.version == Version::V5 { self.settings.window } else { u16::MAX - 1 };
+            let known = client.received.get_mut(&id).filter(|_| qos == Qos::ExactlyOnce);
+            link.receiving = link.receiving.saturating_add(u16::from(known.is_none()));
+            if link.receiving > window || link.acks.len() >= usize::from(window) {
+                return self.close(now, exchange, subscriber, Reason::RECEIVE_MAXIMUM_EXCEEDED);
+            }
+            if let Some(received) = known {
+                // This is a duplicate whose PUBREC was lost or is still pending.
+                let is_ack_pending = received.waiting.is_some() && received.connection == connection;
+                received.connection = connection;
+                let waiting = received.waiting;
+                if !is_ack_pending {
+                    self.acknowledge(now, subscriber, kind, id, waiting);
+                }
+                return;
+            }
+        }
+        if !client.permit.may_publish(&topic) {
+            self.counters.denied += 1;
+            // MQTT 3.1.1 has no reason codes, so such a client sees a normal acknowledgement.
+            if qos != Qos::AtMostOnce {
+                client.acknowledge(kind, id, Reason::NOT_AUTHORIZED);
+                client.wake(&mut self.ready);
+            }
+            return;
+        }
+        self.counters.received += 1;
+        let expires_at = expiry.map(|seconds| now.at + Duration::from_secs(u64::from(seconds)));
+        let message = Message { topic, payload, qos, retain, expires_at, properties };
+        let published = self.route_message(now, exchange, subscriber, message);
+        self.counters.refused += u64::from(published.is_err());
+        match published {
+            _ if qos == Qos::AtMostOnce => {}
+            Ok(waiting) => {
+                if qos == Qos::ExactlyOnce
+                    && let Some(client) = self.registry.get_mut(subscriber)
+                {
+                    client.received.insert(id, Received { waiting, connection });
+                }
+                self.acknowledge(now, subscriber, kind, id, waiting);
+            }
+            Err(error) => self.refuse(now, exchange, subscriber, (kind, id), &error),
+        }
+    }
+
+    /// Tells a client that the cluster has rejected its message.
+    fn refuse(
+        &mut self,
+        now: Now,
+        exchange: &mut Exchange,
+        subscriber: SubscriberId,
+        (kind, id): (AckKind, u16),
+        error: &PublishError,
+    ) {
+        let Some(client) = self.registry.get_mut(subscriber) else { return };
+        let is_v311 = client.connection.as_ref().is_some_and(|link| link.version == Version::V311);
+        let is_transient = matches!(error, PublishError::Full { .. });
+        if is_transient && is_v311 {
+            // Closing the connection is the only way to make an MQTT 3.1.1 client resend.
+            return self.close(now, exchange, subscriber, Reason::QUOTA_EXCEEDED);
+        }
+        let reason = if is_transient { Reason::QUOTA_EXCEEDED } else { Reason::NOT_ACCEPTED };
+        client.acknowledge(kind, id, reason);
+        client.wake(&mut self.ready);
+    }
+
+    /// Publishes a message to the exchange and queues its deliveries to local subscribers.
+    pub(super) fn route_message(
+        &mut self,
+        now: Now,
+        route_message: &mut Exchange,
+        from: SubscriberId,
+        message: Message,
+    ) -> Result<Option<Receipt>, PublishError> {
+        let mut deliveries = mem::take(&mut self.deliveries);
+        let published = route_message.publish(now, Some(from), message, &mut deliveries);
+        self.deliver(now, &mut deliveries);
+        if !deliveries.is_empty() {
+            self.others.extend(deliveries.drain(..));
+        }
+        self.deliveries = deliveries;
+        published
+    }
+
+    /// Acknowledges a client's message once the receipt `waiting` is settled, or immediately if there is
+    /// none.
+    fn acknowledge(
+        &mut self,
+        now: Now,
+        subscriber: SubscriberId,
+        kind: AckKind,
+        id: u16,
+        waiting: Option<Receipt>,
+    ) {
+        let Some(client) = self.registry.get_mut(subscriber) else { return };
+        match (waiting, &mut client.connection) {
+            (Some(receipt), Some(link)) => {
+                let reply_kind = ReplyKind::Publish((kind == AckKind::PubRec).then_some(id));
+                let waiter =
+                    Waiter { subscriber, connection: link.id, kind: reply_kind, number: link.acks.next() };
+                link.acks.push(1, (kind, id, Reason::SUCCESS));
+                self.waiting.add(now.at, receipt, waiter);
+            }
+            _ => {
+                client.acknowledge(kind, id, Reason::SUCCESS);
+                client.wake(&mut self.ready);
+            }
+        }
+    }
+}
+
+impl Connection {
+    /// Resolves the topic of a PUBLISH, and records or looks up its Topic Alias.
+    fn topic(&mut self, topic: Option<TopicName>, alias: Option<u16>) -> Result<TopicName, Reason> {
+        match (topic, alias) {
+            (Some(topic), None) => Ok(topic),
+            (_, Some(alias)) if alias > TOPIC_ALIASES_MAX => Err(Reason::TOPIC_ALIAS_NOT_VALID),
+            (Some(topic), Some(alias)) => {
+                self.aliases.insert(alias, topic.clone());
+                Ok(topic)
+            }
+            (None, Some(alias)) => self.aliases.get(&alias).cloned().ok_or(Reason::TOPIC_ALIAS_NOT_VALID),
+            (None, None) => Err(Reason::PROTOCOL_ERROR),
+        }
+    }
+}
+
+impl Client {
+    /// Handles an acknowledgement or PINGREQ, which affects only this client.
+    pub(super) fn handle_ack(&mut self, packet: &Packet) {
+        if let Packet::PubAck(Ack { id, .. }) | Packet::PubRec(Ack { id, .. }) = packet {
+            self.commit_shared(*id);
+        }
+        let Some(link) = &mut self.connection else { return };
+        match *packet {
+            Packet::PubAck(Ack { id, .. }) => {
+                self.window.finish(id, Qos::AtLeastOnce);
+            }
+            Packet::PubRec(Ack { id, reason }) if reason.is_failure() => {
+                self.window.finish(id, Qos::ExactlyOnce);
+            }
+            Packet::PubRec(Ack { id, .. }) => {
+                let is_known = self.window.handle_pubrec(id);
+                let reason = if is_known { Reason::SUCCESS } else { Reason::PACKET_ID_NOT_FOUND };
+                ack(&mut link.out, link.version, AckKind::PubRel, id, reason);
+            }
+            Packet::PubRel(Ack { id, .. }) => {
+                let is_known = self.received.remove(&id).is_some();
+                let reason = if is_known { Reason::SUCCESS } else { Reason::PACKET_ID_NOT_FOUND };
+                link.ack(AckKind::PubComp, id, reason);
+            }
+            Packet::PubComp(Ack { id, .. }) => {
+                self.window.handle_pubcomp(id);
+            }
+            Packet::PingReq => ping_response(&mut link.out),
+            _ => {}
+        }
+    }
+}

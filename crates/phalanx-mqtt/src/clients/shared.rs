@@ -1,0 +1,211 @@
+//! A client's side of shared subscriptions: the messages assigned to it and its capacity for more.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use phalanx_topics::{Exchange, Filter, Message, Now, Shared, SubscriberId};
+
+use super::client::{Access, Client};
+use super::{Clients, ClientsStatus};
+use crate::access::Readable;
+
+/// The share group state of one client.
+#[derive(Debug, Default)]
+pub(super) struct ShareState {
+    /// The assigned messages that have not been sent yet.
+    queue: VecDeque<Shared>,
+    /// The share group of each unacknowledged message, by packet ID.
+    sent: BTreeMap<u16, Filter>,
+    /// Whether the client is in `Clients::members`, waiting for its capacity to be reported.
+    is_dirty: bool,
+    /// The version of the access rules that was last applied to the client's groups.
+    version: Option<u64>,
+    /// The groups whose topics the client may no longer read in full.
+    denied: BTreeSet<Filter>,
+}
+
+impl Clients {
+    /// Reports the members' capacities to the exchange, and queues the messages that it assigns to them.
+    pub(super) fn dispatch_shared(&mut self, now: Now, exchange: &mut Exchange) {
+        loop {
+            let mut returned = Vec::new();
+            while let Some(shared) = exchange.poll_shared() {
+                if let Err(shared) = self.accept_shared(now, exchange, shared) {
+                    returned.push((shared.group, shared.delivery.message));
+                }
+            }
+            if !returned.is_empty() {
+                exchange.give_back(now, returned);
+                continue;
+            }
+            let Some(subscriber) = self.members.pop() else { return };
+            let Some(client) = self.registry.get_mut(subscriber) else { continue };
+            client.refresh_permissions(&self.access);
+            client.refresh_group_access(now, exchange, &self.access, &mut self.denied_members);
+            if let Some(sharing) = &mut client.sharing {
+                sharing.is_dirty = false;
+                exchange.set_room(now, subscriber, client.capacity());
+            }
+        }
+    }
+
+    /// Returns a disconnected client's unacknowledged messages to their share groups, so that other members
+    /// receive them.
+    pub(super) fn requeue_shared(&mut self, now: Now, exchange: &mut Exchange, subscriber: SubscriberId) {
+        if self.registry.get(subscriber).is_none_or(|client| client.sharing.is_none()) {
+            return;
+        }
+        // Collect pending assignments first, or they would be requeued ahead of older messages.
+        self.dispatch_shared(now, exchange);
+        exchange.set_room(now, subscriber, None);
+        if let Some(client) = self.registry.get_mut(subscriber) {
+            exchange.give_back(now, client.take_unacked_shared());
+        }
+    }
+
+    /// Queues an assigned message for its member. Returns the message as an error if the member's window has
+    /// filled up or the rules have changed since the assignment.
+    fn accept_shared(&mut self, now: Now, exchange: &mut Exchange, shared: Shared) -> Result<(), Shared> {
+        let subscriber = shared.delivery.to;
+        if let Some(client) = self.registry.get_mut(subscriber) {
+            client.refresh_permissions(&self.access);
+            client.refresh_group_access(now, exchange, &self.access, &mut self.denied_members);
+            let capacity = client.capacity();
+            if let Some(sharing) = &mut client.sharing
+                && capacity > Some(0)
+                && !sharing.denied.contains(&shared.group)
+            {
+                sharing.queue.push_back(shared);
+                client.wake(&mut self.ready);
+                return Ok(());
+            }
+            exchange.set_room(now, subscriber, capacity);
+        }
+        Err(shared)
+    }
+}
+
+impl Client {
+    /// Returns which of a filter's topics the client may read. For a shared subscription it is all or none,
+    /// because delivery must not depend on which member is picked.
+    pub(super) fn reads(&self, filter: &Filter) -> Readable {
+        let Some(topics) = filter.shared() else { return self.permit.reads(filter) };
+        let readable = self.permit.reads(&topics);
+        if readable == Readable::Whole { readable } else { Readable::Nothing }
+    }
+
+    /// Adds the client to `members` if it has shared subscriptions, so that its capacity is reported again.
+    pub(super) fn mark_capacity_changed(&mut self, members: &mut Vec<SubscriberId>) {
+        if let Some(sharing) = &mut self.sharing
+            && !std::mem::replace(&mut sharing.is_dirty, true)
+        {
+            members.push(self.subscriber);
+        }
+    }
+
+    /// Returns how many more shared messages the client can accept, or `None` if it is offline. Messages that
+    /// are already queued count against its window.
+    fn capacity(&self) -> Option<usize> {
+        let waiting = self.sharing.as_ref().map_or(0, |sharing| sharing.queue.len());
+        let held = self.window.len() + self.mailbox.len() + waiting;
+        Some(self.connection.as_ref()?.window.saturating_sub(held))
+    }
+
+    /// Applies changed access rules to the client's groups. A client that may not read all of a group's
+    /// topics stays a member but receives nothing.
+    fn refresh_group_access(
+        &mut self,
+        now: Now,
+        exchange: &mut Exchange,
+        access: &Access,
+        denied: &mut Vec<SubscriberId>,
+    ) {
+        let Some(sharing) = self.sharing.as_mut().filter(|sharing| sharing.version != Some(access.version))
+        else {
+            return;
+        };
+        sharing.version = Some(access.version);
+        let groups = exchange.subscriptions(self.subscriber).map(|(filter, _)| filter);
+        let groups = groups.filter_map(|filter| Some((filter.clone(), filter.shared()?)));
+        for (group, topics) in groups.collect::<Vec<_>>() {
+            let is_denied = self.permit.reads(&topics) != Readable::Whole;
+            exchange.bar(now, self.subscriber, &group, is_denied);
+            if is_denied {
+                sharing.denied.insert(group)
+            } else {
+                sharing.denied.remove(&group)
+            };
+        }
+        if !sharing.denied.is_empty() {
+            denied.push(self.subscriber);
+        }
+    }
+
+    /// Sets up the share group state after the client has made a shared subscription.
+    pub(super) fn enable_sharing(&mut self, members: &mut Vec<SubscriberId>) {
+        self.sharing.get_or_insert_default();
+        self.mark_capacity_changed(members);
+    }
+
+    /// Rechecks group access and capacity after a reconnection, which may have a different identity.
+    pub(super) fn resume_sharing(&mut self, members: &mut Vec<SubscriberId>) {
+        if let Some(sharing) = &mut self.sharing {
+            sharing.version = None;
+            self.mark_capacity_changed(members);
+        }
+    }
+
+    /// Returns whether a message from a share group is queued for the client.
+    pub(super) fn has_shared(&self) -> bool {
+        self.sharing.as_ref().is_some_and(|sharing| !sharing.queue.is_empty())
+    }
+
+    /// Encodes the next message from a share group, or drops it if it has expired. Returns `false` if there
+    /// is none or it does not fit.
+    pub(super) fn put_shared(&mut self, now: Now, out: &mut BytesMut, counters: &mut ClientsStatus) -> bool {
+        let Some(next) = self.sharing.as_ref().and_then(|sharing| sharing.queue.front()) else {
+            return false;
+        };
+        let is_expired = next.delivery.message.expires_at.is_some_and(|at| at <= now.at);
+        if !is_expired && !self.can_send(out, &next.delivery) {
+            return false;
+        }
+        let Some(Shared { group, delivery, .. }) =
+            self.sharing.as_mut().and_then(|sharing| sharing.queue.pop_front())
+        else {
+            return false;
+        };
+        if is_expired {
+            counters.expired += 1;
+            return true;
+        }
+        let (id, before) = (self.window.next_id(), self.window.len());
+        self.put(now, out, delivery, counters);
+        if self.window.len() > before
+            && let Some(sharing) = &mut self.sharing
+        {
+            sharing.sent.insert(id, group);
+        }
+        true
+    }
+
+    /// Stops tracking a shared message after its PUBACK or PUBREC, so that it is never reassigned.
+    pub(super) fn commit_shared(&mut self, id: u16) {
+        if let Some(sharing) = &mut self.sharing {
+            sharing.sent.remove(&id);
+        }
+    }
+
+    /// Removes and returns a disconnected client's unacknowledged shared messages, in delivery order.
+    pub(super) fn take_unacked_shared(&mut self) -> Vec<(Filter, Arc<Message>)> {
+        let Some(sharing) = &mut self.sharing else { return Vec::new() };
+        let mut sent = std::mem::take(&mut sharing.sent);
+        let mut returned = Vec::new();
+        for (id, delivery) in self.window.take(|id| sent.contains_key(&id)) {
+            returned.extend(sent.remove(&id).map(|group| (group, delivery.message)));
+        }
+        returned.extend(sharing.queue.drain(..).map(|shared| (shared.group, shared.delivery.message)));
+        returned
+    }
+}

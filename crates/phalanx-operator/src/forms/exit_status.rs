@@ -1,0 +1,95 @@
+//! The exit status of a task, shown consistently in lists, details and events.
+
+use phalanx::{EndSummary, ProgramExit, TaskEnding, TaskState};
+use serde_json::{Value, json};
+
+/// The classes whose tasks run a program. Such a task produces an output even if its program fails.
+const PROGRAM_CLASSES: [&str; 2] = ["process", "docker"];
+
+/// The state of a finished task for which no node has reported whether its program succeeded.
+pub const UNJUDGED: &str = "ended";
+
+/// The exit status of a task, as far as nodes have reported it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Ending {
+    /// The task's final state, such as `succeeded`.
+    pub state: &'static str,
+    /// The worker's description of how the task ended.
+    pub words: String,
+    exit: Option<ProgramExit>,
+}
+
+impl From<TaskEnding> for Ending {
+    fn from(status: TaskEnding) -> Self {
+        Self { state: status.state.as_str(), words: status.words, exit: status.exit }
+    }
+}
+
+impl Ending {
+    /// Builds an exit status from the state and description that events and older nodes report.
+    ///
+    /// Older nodes report success even if the task's program failed. When the description does not settle
+    /// this, the state is [`UNJUDGED`].
+    pub fn told(class: &str, state: TaskState, description: &str) -> Self {
+        let exit = ProgramExit::told_in(description);
+        let runs_program = PROGRAM_CLASSES.contains(&class.split('/').next().unwrap_or_default());
+        if exit.is_none()
+            && runs_program
+            && state == TaskState::Succeeded
+            && description == EndSummary::Done.to_string()
+        {
+            let description =
+                "the task ended, but its node is too old to report the program's exit status".to_owned();
+            return Self { state: UNJUDGED, words: description, exit };
+        }
+        Self { state: state.as_str(), words: description.to_owned(), exit }
+    }
+
+    /// Returns the JSON keys for the exit code and signal. They are null if the task has no program exit, or
+    /// none was reported.
+    pub fn exit_form(status: Option<&Self>) -> Value {
+        exit_json(status.and_then(|status| status.exit))
+    }
+}
+
+/// Parses the exit code or signal from an exit status description, and returns it as JSON keys.
+pub fn exit_told_in(description: &str) -> Value {
+    exit_json(ProgramExit::told_in(description))
+}
+
+/// Returns the JSON keys for a program's exit code and signal.
+fn exit_json(exit: Option<ProgramExit>) -> Value {
+    let (code, signal) = match exit {
+        Some(ProgramExit::Code(code)) => (Some(code), None),
+        Some(ProgramExit::Signal(signal)) => (None, Some(signal)),
+        _ => (None, None),
+    };
+    let name = exit.and_then(ProgramExit::signal_name);
+    json!({"exit_code": code, "exit_signal": signal, "exit_signal_name": name})
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn success_is_not_reported_without_a_known_exit() {
+        let old = EndSummary::Done.to_string();
+        for (class, description, state) in [
+            ("process/1", old.as_str(), "ended"),
+            ("docker/1", &old, "ended"),
+            ("camera/1", &old, "succeeded"),
+            ("process/1", "exited with code 0", "succeeded"),
+            ("docker/1", "the image is there", "succeeded"),
+        ] {
+            assert_eq!(
+                Ending::told(class, TaskState::Succeeded, description).state,
+                state,
+                "{class}: {description}"
+            );
+        }
+        let failed = Ending::told("process/1", TaskState::Failed, "killed by SIGKILL (out of memory)");
+        let expected = json!({"exit_code": null, "exit_signal": 9, "exit_signal_name": "SIGKILL"});
+        assert_eq!((failed.state, Ending::exit_form(Some(&failed))), ("failed", expected));
+    }
+}

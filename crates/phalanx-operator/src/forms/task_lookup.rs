@@ -1,0 +1,204 @@
+//! Listing the tasks of a cluster, and resolving a task name.
+
+use futures_util::{StreamExt, stream};
+use phalanx::{CallOptions, NodeId, OperationError, TaskId, TaskNote, WorkerHandle};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::error::{Code, Trouble};
+use super::task_name::{Fit, TaskName, shown};
+use super::task_row::Row;
+use crate::{Calls, Client};
+
+/// The maximum number of workers that are queried concurrently. It covers thousands of workers in a few
+/// seconds without loading the nodes.
+pub const ASKED_AT_ONCE_MAX: usize = 32;
+
+/// The timeout for querying one worker. A worker that misses it is reported as unreachable.
+const WORKER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The maximum number of tasks whose exit is queried individually from an old worker: about one screen.
+const EXIT_QUERIES_MAX: usize = 32;
+
+/// The maximum number of matches that the error for an ambiguous task name lists.
+const NAMED_MAX: usize = 5;
+
+/// The result of listing the tasks of one or more workers.
+pub struct Listed {
+    /// Each task with its worker, sorted by worker and task ID.
+    pub tasks: Vec<(NodeId, Row)>,
+    /// The nodes that did not respond, each with the error.
+    pub silent: Vec<(NodeId, String)>,
+}
+
+/// A filter for task lists that includes or excludes finished tasks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Which {
+    /// Only the tasks that have not ended.
+    Running,
+    /// Running tasks, and the finished tasks that their workers still have a record of.
+    All,
+}
+
+/// Returns the tasks of one worker.
+///
+/// # Errors
+/// Fails if the worker does not respond.
+pub async fn rows_of(worker: &WorkerHandle, which: Which) -> Result<Vec<Row>, OperationError> {
+    let mut rows: Vec<Row> = worker.tasks().await?.into_iter().map(Row::from).collect();
+    let mut notes = worker.task_notes(false).await?;
+    if which == Which::All {
+        let ended = worker.ended_tasks().await?.into_iter().map(Row::from);
+        // A task that ended between the two requests is in both replies.
+        let ended: Vec<Row> = ended.collect();
+        rows.retain(|row| ended.iter().all(|other| other.task != row.task));
+        rows.extend(ended);
+        if let Some(notes) = &mut notes {
+            notes.extend(worker.task_notes(true).await?.unwrap_or_default());
+        }
+    }
+    if notes.is_none() {
+        query_exits(worker, &mut rows).await;
+    }
+    let notes = notes.into_iter().flatten().map(|note| (note.task.clone(), note));
+    // A task that ended in between has two notes. The later, more complete one wins.
+    let mut notes: BTreeMap<TaskId, TaskNote> = notes.collect();
+    for row in &mut rows {
+        if let Some(note) = notes.remove(&row.task) {
+            row.note(note);
+        }
+    }
+    Ok(rows)
+}
+
+/// Queries the program exits of the most recently finished tasks. A worker of version 0.1.1 reports only one
+/// per request.
+async fn query_exits(worker: &WorkerHandle, rows: &mut [Row]) {
+    let mut unknown: Vec<&mut Row> = rows.iter_mut().filter(|row| row.is_unjudged()).collect();
+    unknown.sort_by_key(|row| row.ended_ms_ago());
+    for row in unknown.into_iter().take(EXIT_QUERIES_MAX) {
+        // A worker of version 0.1.0 does not report exits.
+        let Ok(Some(exit)) = worker.task_exit(&row.task).await else { return };
+        row.judge(exit);
+    }
+}
+
+/// Returns a handle to a worker for short, idempotent queries, with a five-second deadline.
+pub fn asked(calls: &Calls, worker: &NodeId) -> WorkerHandle {
+    let options = CallOptions { deadline: WORKER_TIMEOUT, idempotent: true, ..CallOptions::default() };
+    calls.worker(worker).with(options)
+}
+
+/// Returns the workers to query (`only`, or all that accept requests), and the control nodes that did not
+/// respond.
+async fn workers(client: &mut Client, only: Option<&NodeId>) -> Result<(Vec<NodeId>, Vec<NodeId>), Trouble> {
+    match only {
+        Some(worker) => Ok((vec![worker.clone()], Vec::new())),
+        None => {
+            let nodes = client.nodes().await?;
+            let workers =
+                nodes.nodes.into_iter().filter(|node| node.status.runs_requests()).map(|node| node.node);
+            Ok((workers.collect(), nodes.silent))
+        }
+    }
+}
+
+/// Lists the tasks of the worker `only`, or of all workers.
+pub async fn list(
+    client: &mut Client,
+    calls: &Calls,
+    only: Option<&NodeId>,
+    which: Which,
+) -> Result<Listed, Trouble> {
+    let (workers, unreachable) = workers(client, only).await?;
+    let queries = workers.into_iter().map(|worker| {
+        let handle = asked(calls, &worker);
+        async move { (worker, rows_of(&handle, which).await) }
+    });
+    let mut responses = stream::iter(queries).buffer_unordered(ASKED_AT_ONCE_MAX);
+    let mut listed = Listed { tasks: Vec::new(), silent: Vec::new() };
+    listed.silent.extend(
+        unreachable.into_iter().map(|node| (node, "the control node did not list its workers".to_owned())),
+    );
+    while let Some((worker, response)) = responses.next().await {
+        match response {
+            Ok(tasks) => listed.tasks.extend(tasks.into_iter().map(|task| (worker.clone(), task))),
+            // If the user named a single worker, its failure is an error.
+            Err(error) if only.is_some() => return Err(Trouble::from(error)),
+            Err(error) => listed.silent.push((worker, error.to_string())),
+        }
+    }
+    listed.tasks.sort_by(|one, other| (&one.0, &one.1.task).cmp(&(&other.0, &other.1.task)));
+    listed.silent.sort();
+    Ok(listed)
+}
+
+/// Resolves a task name to a single task and its worker.
+pub async fn find(client: &mut Client, calls: &Calls, name: &TaskName) -> Result<(NodeId, TaskId), Trouble> {
+    if let Some(resolved) = name.whole() {
+        return Ok(resolved);
+    }
+    let listed = list(client, calls, name.worker.as_ref(), Which::All).await?;
+    let tasks = listed.tasks.into_iter().map(|(worker, task)| (worker, task.task));
+    unique_match(name, tasks.collect(), &listed.silent)
+}
+
+/// Returns the task that best matches `name`. Fails if none matches, or if the best match is ambiguous.
+fn unique_match(
+    name: &TaskName,
+    tasks: Vec<(NodeId, TaskId)>,
+    unreachable: &[(NodeId, String)],
+) -> Result<(NodeId, TaskId), Trouble> {
+    let fit = |(worker, task): &(NodeId, TaskId)| name.fits(worker, task);
+    let best = tasks.iter().map(fit).max().unwrap_or(Fit::Not);
+    let mut found: Vec<_> = tasks.into_iter().filter(|task| best != Fit::Not && fit(task) == best).collect();
+    match (found.pop(), found.is_empty()) {
+        (Some(only), true) => Ok(only),
+        (None, _) => {
+            let missing = match unreachable {
+                [] => String::new(),
+                [(first, why), rest @ ..] => {
+                    format!(
+                        "; {first} did not respond ({why}); other nodes that did not respond: {}",
+                        rest.len()
+                    )
+                }
+            };
+            let message = format!("no task {name}: list all tasks with `phalanx task ls --all`{missing}");
+            Err(Trouble::new(Code::NotFound, message))
+        }
+        (Some(last), false) => {
+            found.push(last);
+            let names =
+                found.iter().take(NAMED_MAX).map(|(worker, task)| shown(worker, task)).collect::<Vec<_>>();
+            let more = if found.len() > NAMED_MAX { " and others" } else { "" };
+            Err(Trouble::usage(format!(
+                "{name} is ambiguous: it matches {}{more}; give more of the name",
+                names.join(" or ")
+            )))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::samples::{id, task_id};
+    use super::*;
+
+    #[test]
+    fn name_must_match_exactly_one_task() {
+        let tasks = || {
+            vec![(id("worker-1"), task_id(7)), (id("worker-1"), task_id(71)), (id("worker-2"), task_id(8))]
+        };
+        let find = |text: &str| unique_match(&text.parse().unwrap(), tasks(), &[]);
+        assert_eq!(find("8").unwrap(), (id("worker-2"), task_id(8)));
+        assert_eq!(find("worker-2").unwrap(), (id("worker-2"), task_id(8)));
+        assert_eq!(find("control-1@1a2b#7").unwrap(), (id("worker-1"), task_id(7)), "an exact match wins");
+        assert_eq!(find("7").unwrap(), (id("worker-1"), task_id(7)), "a number is not a prefix");
+        let several = find("worker-1/").unwrap_err().to_string();
+        assert!(several.contains("worker-1/control-1@1a2b#7 or worker-1/control-1@1a2b#71"), "{several}");
+        let unreachable = [(id("worker-3"), "the deadline passed".to_owned())];
+        let none = unique_match(&"9".parse().unwrap(), tasks(), &unreachable).unwrap_err().to_string();
+        assert!(none.contains("no task 9") && none.contains("worker-3"), "{none}");
+    }
+}

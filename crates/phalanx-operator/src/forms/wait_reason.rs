@@ -1,0 +1,152 @@
+//! Explains why a job is not running as specified.
+
+use std::collections::BTreeMap;
+
+use phalanx::{
+    Count, InstanceRecord, InstanceState, JobName, JobSpec, LostPolicy, NodeId, Requirements, UpdateState,
+};
+
+use super::error::Trouble;
+use super::workers::Workers;
+use crate::{AskError, Client, FailureKind, JobDetails, JobLine};
+
+/// The reason why each job is not running as specified, by job name.
+pub type Waits = BTreeMap<JobName, String>;
+
+/// The maximum number of jobs in a list that are explained: one screen, because each takes a request.
+const REASONS_MAX: usize = 50;
+
+/// Explains what a job is waiting for, or why it has failed. Returns `None` if nothing is wrong.
+pub async fn reason(client: &mut Client, details: &JobDetails) -> Result<Option<String>, Trouble> {
+    explain(client, details, &mut None).await
+}
+
+/// Explains the first 50 jobs of a list that are not running as specified.
+pub async fn reasons(
+    client: &mut Client,
+    jobs: impl IntoIterator<Item = &JobLine>,
+) -> Result<BTreeMap<JobName, String>, Trouble> {
+    let is_unsettled = |job: &&JobLine| !matches!(job.status.as_str(), "placed" | "complete" | "stopped");
+    let names: Vec<JobName> =
+        jobs.into_iter().filter(is_unsettled).take(REASONS_MAX).map(|job| job.name.clone()).collect();
+    let (mut reasons, mut workers) = (BTreeMap::new(), None);
+    for name in names {
+        let details = match client.job(name.clone()).await {
+            Err(AskError::Failed(failure)) if failure.kind == FailureKind::NotFound => continue,
+            result => result?,
+        };
+        reasons.extend(explain(client, &details, &mut workers).await?.map(|why| (name, why)));
+    }
+    Ok(reasons)
+}
+
+/// Fetches the worker list into `workers` only if the explanation needs it.
+async fn explain(
+    client: &mut Client,
+    details: &JobDetails,
+    workers: &mut Option<Workers>,
+) -> Result<Option<String>, Trouble> {
+    if details.status == "unknown" {
+        return Ok(Some(
+            "this control node has no majority, so it does not know which tasks are running".to_owned(),
+        ));
+    }
+    if details.status == "paused" {
+        match client.job_update_state(details.spec.name.clone()).await {
+            Ok(Some(UpdateState::Paused { reason })) => {
+                return Ok(Some(format!("the update is paused: {reason}")));
+            }
+            Err(AskError::Failed(failure)) if failure.kind == FailureKind::NotFound => return Ok(None),
+            other => drop(other?),
+        }
+    }
+    let unknown = details.instances.iter().find(|record| record.state == InstanceState::Unknown);
+    let unknown = unknown.and_then(|record| record.place.as_ref());
+    let mut causes = Vec::from_iter(failed(details));
+    if unknown.is_some() || needs_worker(details) {
+        let workers = match workers {
+            Some(workers) => workers,
+            None => workers.insert(Workers::new(client.nodes().await?)),
+        };
+        causes.extend(unknown.map(|place| unreachable(details, &place.node, workers)));
+        causes.extend(needs_worker(details).then(|| unplaced(details, workers)));
+    }
+    Ok((!causes.is_empty()).then(|| causes.join("; ")))
+}
+
+/// Describes the instances that have failed and will not restart.
+fn failed(details: &JobDetails) -> Option<String> {
+    let spec = &details.spec;
+    let is_failed =
+        |record: &&InstanceRecord| !spec.stopped && record.is_wanted(spec) && record.has_failed(spec);
+    let mut failed = details.instances.iter().filter(is_failed);
+    let first = failed.next()?;
+    let (instance, reason) = (&first.instance, &first.end()?.reason);
+    if let Some(node) = first.set_aside().and_then(|old| old.node.as_ref()) {
+        return Some(format!(
+            "instance {instance} stays on {node}, because it failed on another worker: {reason}"
+        ));
+    }
+    Some(match failed.count() {
+        0 => format!("instance {instance} has failed and will not restart: {reason}"),
+        others => format!("{} instances have failed and will not restart; {instance}: {reason}", others + 1),
+    })
+}
+
+fn unreachable(details: &JobDetails, node: &NodeId, workers: &Workers) -> String {
+    if workers.is_connected(node) {
+        return format!("worker {node} has not confirmed the state of its task yet");
+    }
+    match details.spec.on_lost {
+        LostPolicy::Keep => {
+            format!("worker {node} is unreachable; if it will not return, run `phalanx node forget {node}`")
+        }
+        _ => format!("worker {node} is unreachable; its task will be replaced as `on-lost` specifies"),
+    }
+}
+
+/// Returns the first instance that is waiting for a worker or for its restart backoff, other than between two
+/// successful runs.
+fn pending(details: &JobDetails) -> Option<&InstanceRecord> {
+    let is_waiting = |record: &&InstanceRecord| {
+        record.state == InstanceState::Pending && !record.has_succeeded(&details.spec)
+    };
+    details.instances.iter().find(is_waiting)
+}
+
+/// Returns whether any instance is pending. A node older than 0.1.13 does not list instances that have never
+/// had a worker.
+fn needs_worker(details: &JobDetails) -> bool {
+    let spec = &details.spec;
+    let listed =
+        details.instances.iter().filter(|record| record.is_wanted(spec)).count() + details.more as usize;
+    let expected = match spec.count {
+        Count::Exactly(count) => count as usize,
+        Count::PerNode => 1,
+    };
+    !spec.stopped && details.status != "removing" && (pending(details).is_some() || listed < expected)
+}
+
+/// Explains why a pending instance has not started.
+fn unplaced(details: &JobDetails, workers: &Workers) -> String {
+    let JobSpec { class, requirements, preferences, .. } = &details.spec;
+    let requirements = Requirements { class: Some(class.clone()), ..requirements.clone() };
+    if let Err(never) = workers.explain(&requirements, preferences).decision {
+        return format!("no worker matches: {never}");
+    }
+    if let Some(shortage) = details.instances.iter().find_map(InstanceRecord::waits_for) {
+        return shortage.to_owned();
+    }
+    let record = pending(details);
+    match (record, record.and_then(|record| record.ended.last())) {
+        (Some(record), _) if record.replaces_lost => "the worker of the previous attempt is lost".to_owned(),
+        (_, Some(last)) if last.was_refused() => format!("a worker refused the task: {}", last.reason),
+        (Some(InstanceRecord { failures: failures @ 1.., .. }), Some(last)) => {
+            format!(
+                "it restarts after a backoff (consecutive failures: {failures}); last failure: {}",
+                last.reason
+            )
+        }
+        _ => "an instance is about to start".to_owned(),
+    }
+}

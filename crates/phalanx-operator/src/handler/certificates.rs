@@ -1,0 +1,83 @@
+//! Handlers that issue invitations and certificates, and list and revoke certificates.
+
+use std::time::Duration;
+
+use phalanx::{Certificate, Control, SignedCertificate};
+
+use super::control_only;
+use super::status::members;
+use crate::certificates::{CertificateReply, CertificateRequest, Invited, OperatorPassport};
+use crate::page::{Page, next_page};
+use crate::{Failure, FailureKind, Liveness, Operated};
+
+/// The maximum number of control node addresses in an invitation.
+const ADDRESSES_MAX: usize = 16;
+
+impl Operated {
+    /// Handles a certificate request. `presented` is the certificate or invitation that the caller
+    /// authenticated with.
+    pub(crate) async fn handle_certificates(
+        &self,
+        request: CertificateRequest,
+        presented: Option<&Certificate>,
+    ) -> Result<CertificateReply, Failure> {
+        let control = match self {
+            Self::Control(control) => control,
+            Self::Worker { worker, .. } => return Err(control_only(worker)),
+        };
+        let certificates = control.certificates();
+        match request {
+            CertificateRequest::Invite { name, permissions, key, lifetime_ms } => {
+                let signed = certificates.invite(&name, permissions, key, Duration::from_millis(lifetime_ms));
+                Ok(invitation_reply(control, &signed.map_err(|error| refused(&error))?))
+            }
+            CertificateRequest::InviteWorker { name, key, lifetime_ms } => {
+                let signed = certificates.invite_worker(&name, key, Duration::from_millis(lifetime_ms));
+                Ok(invitation_reply(control, &signed.map_err(|error| refused(&error))?))
+            }
+            CertificateRequest::Enrol { key } => {
+                let Some(invitation) = presented else {
+                    return Err(refused(
+                        "cannot issue a certificate: the caller did not present an invitation",
+                    ));
+                };
+                let signed = certificates.enrol(invitation, key).await.map_err(|error| refused(&error))?;
+                Ok(CertificateReply::Enrolled(signed.as_bytes().to_vec()))
+            }
+            CertificateRequest::List { after } => {
+                let all = certificates.list().into_iter().map(OperatorPassport::from);
+                let rest =
+                    all.filter(|certificate| after.as_ref().is_none_or(|after| certificate.name > *after));
+                let Page { items: certificates, more } = next_page(&mut rest.peekable());
+                Ok(CertificateReply::List { certificates, more })
+            }
+            CertificateRequest::Revoke(name) => {
+                certificates.revoke(&name).await.map_err(|error| refused(&error))?;
+                Ok(CertificateReply::Done)
+            }
+        }
+    }
+}
+
+fn invitation_reply(control: &Control, signed: &SignedCertificate) -> CertificateReply {
+    CertificateReply::Invited(Invited {
+        signed: signed.as_bytes().to_vec(),
+        cluster: control.cluster_name().to_owned(),
+        control_public: control.certificates().control_public(),
+        addresses: addresses(control),
+    })
+}
+
+fn refused(error: &(impl ToString + ?Sized)) -> Failure {
+    Failure::new(FailureKind::Refused, error.to_string())
+}
+
+/// Returns the addresses of the live control nodes. Takes one address from each node in turn, so that the
+/// truncated list covers as many nodes as possible.
+fn addresses(control: &Control) -> Vec<phalanx::Address> {
+    let members = members(control);
+    let alive = || members.iter().filter(|member| member.liveness == Liveness::Alive);
+    let longest = alive().map(|member| member.addresses.len()).max().unwrap_or_default();
+    let interleaved = (0..longest).flat_map(|at| alive().filter_map(move |member| member.addresses.get(at)));
+    interleaved.take(ADDRESSES_MAX).cloned().collect()
+}

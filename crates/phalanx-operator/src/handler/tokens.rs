@@ -1,0 +1,95 @@
+//! The handler that creates tokens for the HTTP API.
+
+use std::time::Duration;
+
+use phalanx::{NodeId, Permissions};
+
+use super::control_only;
+use crate::caller::Caller;
+use crate::tokens::{TokenReply, TokenRequest};
+use crate::{Failure, FailureKind, Operated};
+
+impl Operated {
+    pub(crate) fn handle_tokens(
+        &self,
+        request: TokenRequest,
+        caller: &Caller,
+    ) -> Result<TokenReply, Failure> {
+        let control = match self {
+            Self::Control(control) => control,
+            Self::Worker { worker, .. } => return Err(control_only(worker)),
+        };
+        let (name, permissions, life_ms) = match request {
+            TokenRequest::ForOperator { name, permissions, lifetime_ms } => (name, permissions, lifetime_ms),
+            TokenRequest::Own { permissions, lifetime_ms } => {
+                let (name, own) = identity(caller)?;
+                (
+                    name,
+                    permissions.map_or(Ok(own.clone()), |permissions| check_within(permissions, own))?,
+                    lifetime_ms,
+                )
+            }
+        };
+        let created = control.certificates().make_token(&name, permissions, Duration::from_millis(life_ms));
+        created
+            .map(|(text, token)| TokenReply::Created { text, token })
+            .map_err(|error| refused(error.to_string()))
+    }
+}
+
+fn refused(message: impl Into<String>) -> Failure {
+    Failure::new(FailureKind::Refused, message)
+}
+
+/// Returns the caller's name and permissions. Fails for a caller that has no login.
+fn identity(caller: &Caller) -> Result<(NodeId, &Permissions), Failure> {
+    let identity = NodeId::new(caller.who()).ok().zip(caller.permissions());
+    identity.ok_or_else(|| {
+        refused("cannot create a token for you, because you have no login: name an operator and give a role")
+    })
+}
+
+/// Returns `requested` unless it exceeds `own`. A token cannot grant more than its creator's permissions.
+fn check_within(requested: Permissions, own: &Permissions) -> Result<Permissions, Failure> {
+    let has_classes = match (requested.classes(), own.classes()) {
+        (_, None) => true,
+        (Some(requested), Some(own)) => requested.is_subset(own),
+        // The `read` role needs no class.
+        (None, Some(_)) => requested.right() < own.right(),
+    };
+    match requested.right() <= own.right() && has_classes {
+        true => Ok(requested),
+        false => Err(refused(format!(
+            "a token cannot exceed your own permissions: you have `{own}`, and requested `{requested}`"
+        ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use phalanx::OperatorRole;
+
+    use super::*;
+
+    #[test]
+    fn token_cannot_exceed_the_permissions_of_its_creator() {
+        let (read, run, admin) = (OperatorRole::Read, OperatorRole::Run, OperatorRole::Admin);
+        let of = |classes: &[&str]| Permissions::for_classes(run, classes.iter().copied()).unwrap();
+        for (requested, own, is_allowed) in [
+            (Permissions::new(read), Permissions::new(read), true),
+            (Permissions::new(run), Permissions::new(read), false),
+            (Permissions::new(admin), Permissions::new(run), false),
+            (of(&["a"]), Permissions::new(run), true),
+            (of(&["a"]), of(&["a", "b"]), true),
+            (of(&["c"]), of(&["a", "b"]), false),
+            (Permissions::new(run), of(&["a"]), false),
+            (Permissions::new(read), of(&["a"]), true),
+        ] {
+            assert_eq!(
+                check_within(requested.clone(), &own).is_ok(),
+                is_allowed,
+                "requested {requested}, has {own}"
+            );
+        }
+    }
+}

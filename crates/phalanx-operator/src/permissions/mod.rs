@@ -1,0 +1,233 @@
+//! The permission that each request requires. This one table applies to the Unix socket, the network and
+//! gateway calls.
+//!
+//! The matches on this crate's requests have no wildcard, so a new request does not compile until it has a
+//! permission.
+
+use bytes::Bytes;
+use phalanx::{JobClass, JobName, OperatorRole};
+use phalanx_data::Copies;
+use phalanx_data::sets::{SetQuestion, SetRequest};
+use phalanx_jobs::{
+    DataQuestions, GatewayUse, HealthQuestions, MetricsQuestions, Operation, Operations, OperatorQuestions,
+    TaskQuestion, TaskQuestions, TopicQuestions,
+};
+
+use crate::Request;
+use crate::certificates::CertificateRequest;
+use crate::job::JobRequest;
+use crate::message::RequestV2;
+use crate::mqtt::MqttRequest;
+use crate::tokens::TokenRequest;
+use crate::topics::TopicRequest;
+use crate::wire::WireError;
+
+/// The name prefix of the built-in job classes. Those not listed below are internal to nodes, and require
+/// `admin`.
+const BUILT_IN_PREFIX: &str = "phalanx.";
+
+/// The job class that runs programs. Viewing command lines requires it, because they may contain passwords.
+const PROCESS_CLASS: &str = "process";
+
+/// The permission that an operator needs for a request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Requirement {
+    /// At least this role.
+    Role(OperatorRole),
+    /// Permission to run this job class.
+    Class(String),
+    /// Permission to run the current class of the named job.
+    Job(JobName),
+    /// Permission to run both the current class of the named job and the given new class.
+    JobAndClass(JobName, String),
+    /// Authentication with an invitation. No role can substitute for it.
+    Invitation,
+}
+
+const READ: Requirement = Requirement::Role(OperatorRole::Read);
+const ADMIN: Requirement = Requirement::Role(OperatorRole::Admin);
+
+fn class<C: JobClass>() -> Requirement {
+    Requirement::Class(C::NAME.to_owned())
+}
+
+/// A request of either protocol version.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum AnyRequest {
+    V1(Request),
+    V2(RequestV2),
+}
+
+impl AnyRequest {
+    pub(crate) fn decode(message: &[u8]) -> Result<Self, WireError> {
+        match RequestV2::decode(message) {
+            Err(WireError::Version { .. }) => Request::decode(message).map(Self::V1),
+            result => result.map(Self::V2),
+        }
+    }
+
+    /// Returns the request's variant name in lowercase, for the audit log.
+    pub(crate) fn subject(&self) -> String {
+        let text = match self {
+            Self::V1(request) => format!("{request:?}"),
+            Self::V2(request) => format!("{request:?}"),
+        };
+        text.chars().take_while(|c| c.is_alphanumeric()).collect::<String>().to_lowercase()
+    }
+
+    pub(crate) fn requirement(&self) -> Requirement {
+        match self {
+            Self::V1(request) => v1_requirement(request),
+            Self::V2(request) => v2_requirement(request),
+        }
+    }
+}
+
+fn v1_requirement(request: &Request) -> Requirement {
+    match request {
+        // `Calls` needs only `read`, because each call is authorized individually.
+        Request::Status | Request::Nodes | Request::Node(_) | Request::Events { .. } | Request::Calls => READ,
+        Request::Jobs | Request::Job(_) => READ,
+        Request::ApplyJob(spec) => Requirement::JobAndClass(spec.name.clone(), spec.class.name.clone()),
+        Request::RemoveJob(name) => Requirement::Job(name.clone()),
+        Request::Join(_)
+        | Request::Leave
+        | Request::Remove(_)
+        | Request::Forget(_)
+        | Request::Publish { .. }
+        | Request::SetLabels { .. } => ADMIN,
+    }
+}
+
+fn v2_requirement(request: &RequestV2) -> Requirement {
+    match request {
+        RequestV2::Calls { .. } | RequestV2::Notices | RequestV2::Events(_) | RequestV2::Missing { .. } => {
+            READ
+        }
+        RequestV2::Topics(request) => match request {
+            TopicRequest::Status { .. } => READ,
+            TopicRequest::Publish(_) | TopicRequest::Subscribe(_) | TopicRequest::Retained { .. } => {
+                class::<TopicQuestions>()
+            }
+        },
+        RequestV2::Mqtt(request) => match request {
+            MqttRequest::Clients { .. } | MqttRequest::Rules { .. } => READ,
+            MqttRequest::Kick(_)
+            | MqttRequest::Password(_)
+            | MqttRequest::UserPassword(_)
+            | MqttRequest::Allow(_)
+            | MqttRequest::Revoke(_) => ADMIN,
+        },
+        RequestV2::Passports(request) => match request {
+            CertificateRequest::Enrol { .. } => Requirement::Invitation,
+            CertificateRequest::Invite { .. }
+            | CertificateRequest::InviteWorker { .. }
+            | CertificateRequest::List { .. }
+            | CertificateRequest::Revoke(_) => ADMIN,
+        },
+        RequestV2::Job(_, JobRequest::UpdateState) => READ,
+        RequestV2::Job(name, JobRequest::Retry | JobRequest::Restart) => Requirement::Job(name.clone()),
+        RequestV2::Audit(_) => ADMIN,
+        RequestV2::Tokens(request) => match request {
+            // The handler limits the token to the caller's own permissions.
+            TokenRequest::Own { .. } => READ,
+            TokenRequest::ForOperator { .. } => ADMIN,
+        },
+    }
+}
+
+/// Returns the permission that a gateway call requires.
+pub(crate) fn gateway_requirement(request: &GatewayUse<'_>) -> Requirement {
+    match request {
+        GatewayUse::Request { class, body, .. } => call_requirement(class, body),
+        GatewayUse::Start { class, .. } | GatewayUse::Task { class: Some(class), .. } => {
+            class_requirement(class)
+        }
+        // The class is not looked up for an operator who is not restricted to certain classes.
+        GatewayUse::Task { class: None, .. } => Requirement::Role(OperatorRole::Run),
+        // Unknown variants of this non-exhaustive enum require `admin`.
+        _ => ADMIN,
+    }
+}
+
+/// Returns whether a call only fetches extra details for a task list. An operator who may not see them gets
+/// the list without them.
+pub(crate) fn is_optional(request: &GatewayUse<'_>) -> bool {
+    matches!(request, GatewayUse::Request { class: TaskQuestions::NAME, .. })
+}
+
+/// Returns the operator request that a call forwards to another control node, if it carries one.
+pub(crate) fn forwarded_request(request: &GatewayUse<'_>) -> Option<AnyRequest> {
+    match request {
+        GatewayUse::Request { class: OperatorQuestions::NAME, body, .. } => {
+            AnyRequest::decode(&postcard::from_bytes::<Bytes>(body).ok()?).ok()
+        }
+        _ => None,
+    }
+}
+
+fn class_requirement(class: &str) -> Requirement {
+    if class.starts_with(BUILT_IN_PREFIX) { ADMIN } else { Requirement::Class(class.to_owned()) }
+}
+
+/// Returns the permission for a request call. For built-in classes it depends on the operation in `body`, and
+/// an undecodable body requires `admin`.
+fn call_requirement(class: &str, body: &Bytes) -> Requirement {
+    let message = || postcard::from_bytes::<Bytes>(body).ok();
+    let required = match class {
+        Operations::NAME => postcard::from_bytes(body).ok().map(|request| operation_requirement(&request)),
+        TaskQuestions::NAME => {
+            postcard::from_bytes(body).ok().map(|request| task_query_requirement(&request))
+        }
+        MetricsQuestions::NAME | HealthQuestions::NAME => Some(READ),
+        OperatorQuestions::NAME => message()
+            .and_then(|message| AnyRequest::decode(&message).ok())
+            .map(|request| request.requirement()),
+        DataQuestions::NAME => message().and_then(|message| match SetQuestion::decode(&message) {
+            Some(request) => Some(set_query_requirement(&request)),
+            None => SetRequest::decode(&message).map(|request| set_request_requirement(&request)),
+        }),
+        class => Some(class_requirement(class)),
+    };
+    required.unwrap_or(ADMIN)
+}
+
+fn operation_requirement(request: &Operation) -> Requirement {
+    match request {
+        Operation::Info
+        | Operation::Status
+        | Operation::Tasks { .. }
+        | Operation::Labels
+        | Operation::Stopping
+        | Operation::Task { .. }
+        | Operation::EndedTasks { .. } => READ,
+        Operation::SetLabels(_) | Operation::Ready | Operation::Standby | Operation::Stop { .. } => ADMIN,
+    }
+}
+
+fn task_query_requirement(request: &TaskQuestion) -> Requirement {
+    match request {
+        TaskQuestion::Exit(_) => READ,
+        TaskQuestion::Note(_) | TaskQuestion::Notes { .. } => Requirement::Class(PROCESS_CLASS.to_owned()),
+        // Unknown variants of this non-exhaustive enum require `admin`.
+        _ => ADMIN,
+    }
+}
+
+fn set_request_requirement(request: &SetRequest) -> Requirement {
+    match request {
+        SetRequest::Health(_) | SetRequest::Orphans => READ,
+        SetRequest::Adopt { .. } | SetRequest::AcceptLoss(_) => class::<Copies>(),
+        _ => ADMIN,
+    }
+}
+
+fn set_query_requirement(request: &SetQuestion) -> Requirement {
+    match request {
+        SetQuestion::List(_) | SetQuestion::Known(_) | SetQuestion::Status(_) => READ,
+        SetQuestion::Create { .. } | SetQuestion::Remove(_) | SetQuestion::Avoid { .. } => class::<Copies>(),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,238 @@
+//! Tests against a real node that a read-only operator is denied every other request. The requests are
+//! enumerated by a chain of exhaustive matches, so a new request does not compile until it is added here.
+
+use std::time::Duration;
+
+use phalanx::{
+    Class, Config, Control, Count, JobSpec, Labels, Login, NodeId, Permissions, Secret, SystemEntropy,
+};
+use phalanx_topics::{Filter, TopicName};
+
+use super::*;
+use crate::audit::AuditQuery;
+use crate::{AskError, Client, Denied, EventsAsked, Failure, Publication, Server};
+
+fn node() -> NodeId {
+    NodeId::new("w").unwrap()
+}
+
+fn job() -> JobSpec {
+    let class = Class { name: PROCESS_CLASS.into(), version: 1 };
+    JobSpec::new("web".parse().unwrap(), class, Bytes::new(), Count::Exactly(1))
+}
+
+/// Returns the request that follows `last` in the enumeration, or the first one for `None`.
+fn after(last: Option<&Request>) -> Option<Request> {
+    Some(match last {
+        None => Request::Status,
+        Some(Request::Status) => Request::Nodes,
+        Some(Request::Nodes) => Request::Node(node()),
+        Some(Request::Node(_)) => Request::Events { since: None },
+        Some(Request::Events { .. }) => Request::Join(vec!["127.0.0.1:1".parse().unwrap()]),
+        Some(Request::Join(_)) => Request::Leave,
+        Some(Request::Leave) => Request::Remove(node()),
+        Some(Request::Remove(_)) => Request::Forget(node()),
+        Some(Request::Forget(_)) => Request::Publish { name: "n".into(), payload: Bytes::new() },
+        Some(Request::Publish { .. }) => Request::Calls,
+        Some(Request::Calls) => Request::Jobs,
+        Some(Request::Jobs) => Request::Job("web".parse().unwrap()),
+        Some(Request::Job(_)) => Request::ApplyJob(Box::new(job())),
+        Some(Request::ApplyJob(_)) => Request::RemoveJob("web".parse().unwrap()),
+        Some(Request::RemoveJob(_)) => Request::SetLabels { node: node(), labels: Some(Labels::default()) },
+        Some(Request::SetLabels { .. }) => return None,
+    })
+}
+
+fn after_topics(last: Option<&TopicRequest>) -> Option<TopicRequest> {
+    let (topic, filter) = (TopicName::new("a").unwrap(), Filter::new("#").unwrap());
+    Some(match last {
+        None => TopicRequest::Publish(Publication::new(topic, "m")),
+        Some(TopicRequest::Publish(_)) => TopicRequest::Subscribe(vec![filter]),
+        Some(TopicRequest::Subscribe(_)) => TopicRequest::Status { after: None },
+        Some(TopicRequest::Status { .. }) => TopicRequest::Retained { filter, after: None },
+        Some(TopicRequest::Retained { .. }) => return None,
+    })
+}
+
+fn after_mqtt(last: Option<&MqttRequest>) -> Option<MqttRequest> {
+    let rule = || {
+        let rule = phalanx::TopicRule::new(phalanx::Who::Anyone, phalanx::TopicAction::Both, "a").unwrap();
+        crate::mqtt::WireRule::from_rule(&rule).unwrap()
+    };
+    Some(match last {
+        None => MqttRequest::Clients { only: None, after: None },
+        Some(MqttRequest::Clients { .. }) => MqttRequest::Kick("c".into()),
+        Some(MqttRequest::Kick(_)) => MqttRequest::Password("c".into()),
+        Some(MqttRequest::Password(_)) => MqttRequest::Rules { after: None },
+        Some(MqttRequest::Rules { .. }) => MqttRequest::Allow(rule()),
+        Some(MqttRequest::Allow(_)) => MqttRequest::Revoke(rule()),
+        Some(MqttRequest::Revoke(_)) => MqttRequest::UserPassword("u".into()),
+        Some(MqttRequest::UserPassword(_)) => return None,
+    })
+}
+
+fn after_certificates(last: Option<&CertificateRequest>) -> Option<CertificateRequest> {
+    let (name, permissions, key) = (node(), Permissions::new(OperatorRole::Admin), [7; 32]);
+    Some(match last {
+        None => CertificateRequest::Invite { name, permissions, key, lifetime_ms: 1 },
+        Some(CertificateRequest::Invite { .. }) => CertificateRequest::Enrol { key },
+        Some(CertificateRequest::Enrol { .. }) => CertificateRequest::List { after: None },
+        Some(CertificateRequest::List { .. }) => CertificateRequest::Revoke(name),
+        Some(CertificateRequest::Revoke(_)) => CertificateRequest::InviteWorker { name, key, lifetime_ms: 1 },
+        Some(CertificateRequest::InviteWorker { .. }) => return None,
+    })
+}
+
+fn after_v2(last: Option<&RequestV2>) -> Option<RequestV2> {
+    Some(match last {
+        None => RequestV2::Calls { wire: 2 },
+        Some(RequestV2::Calls { .. }) => RequestV2::Notices,
+        Some(RequestV2::Notices) => RequestV2::Events(EventsAsked::default()),
+        Some(RequestV2::Events(_)) => RequestV2::Missing { worker: None, after: None },
+        Some(RequestV2::Missing { .. }) => RequestV2::Topics(after_topics(None)?),
+        Some(RequestV2::Topics(request)) => match after_topics(Some(request)) {
+            Some(request) => RequestV2::Topics(request),
+            None => RequestV2::Mqtt(after_mqtt(None)?),
+        },
+        Some(RequestV2::Mqtt(request)) => match after_mqtt(Some(request)) {
+            Some(request) => RequestV2::Mqtt(request),
+            None => RequestV2::Passports(after_certificates(None)?),
+        },
+        Some(RequestV2::Passports(request)) => match after_certificates(Some(request)) {
+            Some(request) => RequestV2::Passports(request),
+            None => RequestV2::Audit(AuditQuery::default()),
+        },
+        Some(RequestV2::Audit(_)) => {
+            RequestV2::Tokens(TokenRequest::Own { permissions: None, lifetime_ms: 1 })
+        }
+        Some(RequestV2::Tokens(TokenRequest::Own { .. })) => RequestV2::Tokens(TokenRequest::ForOperator {
+            name: node(),
+            permissions: Permissions::new(OperatorRole::Read),
+            lifetime_ms: 1,
+        }),
+        Some(RequestV2::Tokens(TokenRequest::ForOperator { .. })) => {
+            RequestV2::Job("web".parse().unwrap(), JobRequest::UpdateState)
+        }
+        Some(RequestV2::Job(name, JobRequest::UpdateState)) => {
+            RequestV2::Job(name.clone(), JobRequest::Retry)
+        }
+        Some(RequestV2::Job(name, JobRequest::Retry)) => RequestV2::Job(name.clone(), JobRequest::Restart),
+        Some(RequestV2::Job(_, JobRequest::Restart)) => return None,
+    })
+}
+
+/// Returns one request of every type.
+fn all() -> Vec<AnyRequest> {
+    let v1 = std::iter::successors(after(None), |last| after(Some(last))).map(AnyRequest::V1);
+    let v2 = std::iter::successors(after_v2(None), |last| after_v2(Some(last))).map(AnyRequest::V2);
+    v1.chain(v2).collect()
+}
+
+struct Cluster {
+    control: Control,
+    _server: Server,
+    secret: Secret,
+}
+
+impl Cluster {
+    async fn start() -> Self {
+        let secret = Secret::generate(&SystemEntropy::new());
+        let control =
+            Control::builder("media", &secret).id("c").listen("127.0.0.1:0").config(Config::local());
+        let control = control.start().await.unwrap();
+        let server = Server::start(&control, None);
+        Self { control, _server: server, secret }
+    }
+
+    async fn login(&self, name: &str, permissions: Permissions) -> Login {
+        let address = self.control.local_addr().to_string().parse().unwrap();
+        let mut admin = Client::connect_network("media", &self.secret, &[address]).await.unwrap();
+        let name = NodeId::new(name).unwrap();
+        let invitation = admin.invite(name, permissions, Duration::from_secs(60)).await.unwrap();
+        let mut invited = Client::connect_as(&invitation, &[]).await.unwrap();
+        let refused = invited.status().await.unwrap_err().to_string();
+        assert!(refused.contains("phalanx login"), "an invitation must not grant read access: {refused}");
+        invited.enrol(&invitation).await.unwrap()
+    }
+}
+
+async fn refusal(client: &mut Client, request: AnyRequest) -> Option<Failure> {
+    let error = match request {
+        AnyRequest::V1(request) => client.request(request).await.err(),
+        AnyRequest::V2(request) => client.request_v2(&request).await.err(),
+    };
+    match error {
+        Some(AskError::Failed(failure)) => Some(failure),
+        None => None,
+        Some(other) => panic!("{other}"),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn read_only_operator_is_denied_every_other_request() {
+    let cluster = Cluster::start().await;
+    let login = cluster.login("reader", Permissions::new(OperatorRole::Read)).await;
+    let mut refused = 0;
+    for request in all() {
+        let (required, text) = (request.requirement(), format!("{request:?}"));
+        let mut client = Client::connect_as(&login, &[]).await.unwrap();
+        let failure = refusal(&mut client, request).await;
+        let denied = failure.as_ref().and_then(|failure| Denied::of(&failure.message));
+        match required {
+            Requirement::Role(OperatorRole::Read) => assert_eq!(denied, None, "{text}"),
+            Requirement::Invitation => assert!(failure.unwrap().message.contains("invitation"), "{text}"),
+            required => {
+                refused += 1;
+                let missing = if required == ADMIN { OperatorRole::Admin } else { OperatorRole::Run };
+                assert_eq!(denied.unwrap_or_else(|| panic!("{text}: {failure:?}")).needs, missing, "{text}");
+            }
+        }
+    }
+    assert!(refused >= 18, "{refused}");
+    cluster.control.shutdown().await;
+}
+
+/// Gateway calls reach the workers' job classes and other control nodes' request handlers, so they need the
+/// same checks.
+#[tokio::test(flavor = "multi_thread")]
+async fn calls_require_the_permission_for_their_class() {
+    let cluster = Cluster::start().await;
+    let reader = cluster.login("reader", Permissions::new(OperatorRole::Read)).await;
+    let calls = Client::connect_as(&reader, &[]).await.unwrap().calls().await.unwrap();
+    let worker = calls.worker(cluster.control.id());
+    worker.info().await.unwrap();
+    let missing = |error: &phalanx::OperationError| {
+        Denied::of(error.reason().and_then(|reason| reason.gateway_refusal()).unwrap()).unwrap().needs
+    };
+    assert_eq!(missing(&worker.standby().await.unwrap_err()), OperatorRole::Admin);
+    assert_eq!(missing(&worker.set_labels(Labels::default()).await.unwrap_err()), OperatorRole::Admin);
+    assert_eq!(
+        worker.task_notes(true).await.unwrap(),
+        None,
+        "notes are withheld because they may contain passwords"
+    );
+    let audit = calls.audit_of(cluster.control.id(), 0, None).await.unwrap_err();
+    assert_eq!(Denied::of(&audit.message).unwrap().needs, OperatorRole::Admin);
+    cluster.control.shutdown().await;
+}
+
+#[test]
+fn each_call_maps_to_a_permission() {
+    let class = |name: &str| Requirement::Class(name.to_owned());
+    let body = |value: &Bytes| Bytes::from(postcard::to_stdvec(value).unwrap());
+    let of = |class: &str, body: &Bytes| call_requirement(class, body);
+    assert_eq!(of("process", &Bytes::new()), class("process"));
+    assert_eq!(of("phalanx.topics", &Bytes::new()), ADMIN, "an internal class of the nodes");
+    assert_eq!(of("phalanx.node", &Bytes::from_static(&[0])), READ);
+    assert_eq!(of("phalanx.node", &Bytes::from_static(&[99])), ADMIN, "an unknown operation");
+    assert_eq!(of("phalanx.health", &Bytes::new()), READ);
+    let leave = Request::Leave.encode().unwrap();
+    assert_eq!(of("phalanx.operator", &body(&leave)), ADMIN);
+    assert_eq!(of("phalanx.operator", &body(&RequestV2::Notices.encode().unwrap())), READ);
+    assert_eq!(of("phalanx.data", &body(&SetQuestion::List(None).encode())), READ);
+    let set = "s".parse().unwrap();
+    assert_eq!(of("phalanx.data", &body(&SetRequest::Orphans.encode())), READ);
+    let accept = SetRequest::AcceptLoss("photos".parse().unwrap());
+    assert_eq!(of("phalanx.data", &body(&accept.encode())), class("driver.data"));
+    assert_eq!(of("phalanx.data", &body(&SetQuestion::Remove(set).encode())), class("driver.data"));
+}

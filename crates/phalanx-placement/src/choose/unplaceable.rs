@@ -1,0 +1,105 @@
+//! The error for work that no worker is eligible for, which is reported immediately instead of at a deadline.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use super::refusal::{Condition, Refusal};
+
+/// No worker currently meets the requirements. It displays like "of 12 workers: 7 lack gpu, 5 are not ready".
+///
+/// Each worker is counted once, under the first condition that it fails. Permanent conditions are checked
+/// before temporary ones.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NeverPlaceable {
+    workers: usize,
+    causes: Vec<Cause>,
+}
+
+/// A condition that some workers fail.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Cause {
+    /// The number of workers for which this is the first failed condition.
+    pub workers: usize,
+    /// The condition that these workers fail.
+    pub condition: Condition,
+}
+
+impl NeverPlaceable {
+    /// Returns the number of workers that were considered.
+    #[must_use]
+    pub fn workers(&self) -> usize {
+        self.workers
+    }
+
+    /// Returns the failed conditions, the most common first.
+    #[must_use]
+    pub fn causes(&self) -> &[Cause] {
+        &self.causes
+    }
+
+    /// Whether some worker fails only temporary conditions, so that a retry may succeed without a new worker,
+    /// label or job class.
+    #[must_use]
+    pub fn may_pass(&self) -> bool {
+        // Permanent conditions are checked first, so a worker that is counted under a temporary one meets all
+        // of them.
+        self.causes.iter().any(|cause| !cause.condition.is_lasting())
+    }
+
+    /// Returns the required data object, if some workers lack it and waiting cannot help.
+    fn missing_object(&self) -> Option<&str> {
+        let missing = self.causes.iter().find_map(|cause| match &cause.condition {
+            Condition::Clause(clause) => clause.object(),
+            _ => None,
+        });
+        missing.filter(|_| !self.may_pass())
+    }
+}
+
+impl fmt::Display for NeverPlaceable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.workers {
+            0 => return f.write_str("there is no worker"),
+            1 => f.write_str("of 1 worker: ")?,
+            workers => write!(f, "of {workers} workers: ")?,
+        }
+        for (index, Cause { workers, condition }) in self.causes.iter().enumerate() {
+            let separator = if index > 0 { ", " } else { "" };
+            write!(f, "{separator}{workers} {}", condition.failure(*workers))?;
+        }
+        match self.missing_object() {
+            Some(object) => {
+                let set = object.split_once('/').map_or(object, |(set, _)| set);
+                write!(
+                    f,
+                    "; write it with `phalanx data put`, or check where it is stored with `phalanx data \
+                     show {set}`"
+                )
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+impl std::error::Error for NeverPlaceable {}
+
+/// Counts refused workers by the condition that they fail first.
+#[derive(Default)]
+pub(super) struct Tally<'r> {
+    counts: BTreeMap<usize, (usize, Refusal<'r>)>,
+}
+
+impl<'r> Tally<'r> {
+    /// Counts a worker that fails the condition with this index.
+    pub(super) fn count(&mut self, number: usize, refusal: Refusal<'r>) {
+        self.counts.entry(number).or_insert((0, refusal)).0 += 1;
+    }
+
+    pub(super) fn never_placeable(self) -> NeverPlaceable {
+        let cause =
+            |(workers, refusal): (usize, Refusal<'_>)| Cause { workers, condition: refusal.condition() };
+        let mut causes: Vec<Cause> = self.counts.into_values().map(cause).collect();
+        causes.sort_by_key(|cause| std::cmp::Reverse(cause.workers));
+        NeverPlaceable { workers: causes.iter().map(|cause| cause.workers).sum(), causes }
+    }
+}

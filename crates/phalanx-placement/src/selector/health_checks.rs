@@ -1,0 +1,124 @@
+//! The requirement of health check support, encoded as the selector clause `!phalanx.unchecked`.
+//!
+//! The encoding lets the requirement be stored wherever selectors are. No worker has this label, so a control
+//! node without health check support finds that every worker matches, and keeps running the job. A newer
+//! control node also checks the worker's job classes.
+
+use phalanx_base::Labels;
+
+use super::expression::{Expression, Term};
+use super::{Clause, LabelPath, Selector, SelectorError};
+use crate::{Class, Requirements, WorkerView};
+
+/// The job class that every worker with health check support has.
+const HEALTH_CLASS: &str = "phalanx.health";
+
+impl Requirements {
+    /// Requires a worker that supports health checks. The task reports its health with
+    /// `TaskContext::note_health`, and the job supervisor considers an instance healthy only after that.
+    ///
+    /// # Errors
+    /// [`SelectorError`] if the selector becomes too long.
+    pub fn checked(mut self) -> Result<Self, SelectorError> {
+        self.selector = self.selector.checked()?;
+        Ok(self)
+    }
+
+    /// Returns whether health check support is required.
+    #[must_use]
+    pub fn is_checked(&self) -> bool {
+        self.selector.clauses.iter().any(Clause::is_check)
+    }
+
+    /// Returns whether a worker with these job classes supports health checks, or none are required.
+    #[must_use]
+    pub fn knows_checks(&self, classes: &[Class]) -> bool {
+        !self.is_checked() || supports_health_checks(classes)
+    }
+}
+
+fn supports_health_checks(classes: &[Class]) -> bool {
+    classes.iter().any(|class| class.name == HEALTH_CLASS)
+}
+
+impl Selector {
+    fn checked(mut self) -> Result<Self, SelectorError> {
+        if !self.clauses.iter().any(Clause::is_check) {
+            let path = LabelPath { item: None, key: Labels::UNCHECKED.to_owned() };
+            let term = Term { path, values: Vec::new(), is_negated: true };
+            self.clauses.push(Clause(Expression::Term(term)));
+        }
+        match self.print().len() {
+            length if length > Self::LENGTH_MAX => Err(SelectorError::TooLong { length }),
+            _ => Ok(self),
+        }
+    }
+
+    /// Returns the selector as the user wrote it, without the clause that requires health checks.
+    #[must_use]
+    pub fn of_labels(&self) -> Self {
+        Self { clauses: self.clauses.iter().filter(|clause| !clause.is_check()).cloned().collect() }
+    }
+}
+
+impl Clause {
+    /// Returns whether this is the clause that requires health checks.
+    #[must_use]
+    pub fn is_check(&self) -> bool {
+        match &self.0 {
+            Expression::Term(Term { path: LabelPath { item: None, key }, values, is_negated: true }) => {
+                key == Labels::UNCHECKED && values.is_empty()
+            }
+            _ => false,
+        }
+    }
+
+    /// Whether a worker matches the clause: by its labels, and for the health check clause also by its job
+    /// classes.
+    pub(crate) fn is_met_by(&self, worker: &WorkerView<'_>) -> bool {
+        self.matches(worker.labels) && (!self.is_check() || supports_health_checks(worker.classes))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use phalanx_base::{NodeId, NodeStatus};
+
+    use super::*;
+    use crate::{Preferences, choose};
+
+    #[test]
+    fn health_check_clause_round_trips_in_a_selector() {
+        for text in ["", "gpu", "gpu || cpu", "gpu && !spot"] {
+            let plain = Requirements { selector: text.parse().unwrap(), ..Requirements::default() };
+            let checked = plain.clone().checked().unwrap();
+            assert!(checked.is_checked() && !plain.is_checked());
+            let printed = checked.selector.to_string();
+            assert_eq!(printed.parse().as_ref(), Ok(&checked.selector), "{printed}");
+            assert_eq!(checked.selector.of_labels(), plain.selector);
+            assert_eq!(
+                checked.clone().checked().as_ref(),
+                Ok(&checked),
+                "the clause should be added only once"
+            );
+            let near = plain.near("photos/x").unwrap().checked().unwrap();
+            assert!(near.is_checked() && near.object() == Some("photos/x"));
+        }
+    }
+
+    #[test]
+    fn worker_without_health_checks_is_refused_with_a_reason() {
+        let (id, labels) = (NodeId::new("w").unwrap(), Labels::default());
+        let requirements = Requirements::default().checked().unwrap();
+        let chosen = |classes: &[Class]| {
+            let worker = WorkerView { classes, ..WorkerView::new(&id, &labels, NodeStatus::Ready) };
+            choose(&requirements, &Preferences::default(), [worker], 1).map(drop)
+        };
+        assert_eq!(chosen(&[Class { name: HEALTH_CLASS.to_owned(), version: 1 }]), Ok(()));
+        let refused = chosen(&[]).unwrap_err();
+        assert_eq!(refused.to_string(), "of 1 worker: 1 supports no health checks (added in version 0.1.7)");
+        assert!(!refused.may_pass());
+        // An earlier version checks only the labels.
+        assert!(requirements.selector.matches(&labels));
+    }
+}

@@ -1,0 +1,191 @@
+//! Changes that the cluster must persist. Each control node writes an increasing number to a job without
+//! tasks and to the labels of a nonexistent worker.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use phalanx::{Control, Count, JobName, Jobs, NodeId};
+use phalanx_base::Boot;
+use tokio::time::{sleep, timeout};
+
+use super::steady::Steady;
+use super::supervised_jobs::{JOB_PREFIX, POLL_INTERVAL, REQUEST_TIMEOUT};
+use crate::cluster::Cluster;
+use crate::properties::name;
+use crate::world::random::stream;
+
+/// Number of confirmed changes kept per control node. Covers about half a minute.
+const CONFIRMED_MAX: usize = 16;
+
+/// Time after the faults within which every control node must accept a change, and time within which all
+/// others must then learn of it.
+const CHANGES_WITHIN: Duration = Duration::from_secs(10);
+
+/// A change that a control node has confirmed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Change {
+    /// The time of the confirmation, measured from the start of the run.
+    at: Duration,
+    /// The number written to the job and the labels. Increases with each change.
+    number: u64,
+    /// The job's version after the change.
+    version: u64,
+}
+
+/// The most recent confirmed changes of each control node.
+#[derive(Debug, Default)]
+pub(crate) struct Changes(Mutex<BTreeMap<NodeId, Vec<Change>>>);
+
+impl Changes {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Vec<Change>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn confirm(&self, writer: &NodeId, change: Change) {
+        let mut changes = self.lock();
+        let changes = changes.entry(writer.clone()).or_default();
+        changes.push(change);
+        let surplus = changes.len().saturating_sub(CONFIRMED_MAX);
+        changes.drain(..surplus);
+    }
+
+    /// Returns each control node's last change that was confirmed at or before `then`.
+    pub(crate) fn confirmed_by(&self, then: Duration) -> BTreeMap<NodeId, Change> {
+        let changes = self.lock();
+        let last = changes.iter().filter_map(|(writer, changes)| {
+            Some((writer.clone(), *changes.iter().rfind(|change| change.at <= then)?))
+        });
+        last.collect()
+    }
+}
+
+/// Returns the name of the job to which a control node writes its numbers.
+fn job_of(writer: &NodeId) -> JobName {
+    format!("{JOB_PREFIX}note/{writer}").parse().expect("the job name should be valid")
+}
+
+/// Returns the name of the nonexistent worker to whose labels a control node writes its numbers.
+fn worker_of(writer: &NodeId) -> NodeId {
+    format!("noted-by-{writer}").parse().expect("the node ID should be valid")
+}
+
+/// Writes a new number to a control node's job and labels. Returns the confirmed change, or the reason for
+/// the failure.
+async fn write(cluster: &Cluster, control: &Control) -> Result<Change, String> {
+    let (writer, number) = (control.id(), cluster.number());
+    let spec = Jobs::spec::<Steady>(job_of(writer), &number, Count::Exactly(0))
+        .expect("a number should be a valid job input");
+    let labels = number.to_string().parse().expect("a number should be a valid label");
+    let writing = async {
+        let spec = control.jobs().apply(spec).await.map_err(|error| error.to_string())?;
+        control.set_labels(worker_of(writer), labels).await.map_err(|error| error.to_string())?;
+        Ok::<_, String>(spec.version)
+    };
+    let version =
+        timeout(REQUEST_TIMEOUT, writing).await.map_err(|_| "the request timed out".to_owned())??;
+    Ok(Change { at: cluster.elapsed(), number, version })
+}
+
+/// Describes one of the given changes that a control node has not received, if any. A later change by the
+/// same writer counts as received.
+pub(crate) async fn missing_change(control: &Control, changes: &BTreeMap<NodeId, Change>) -> Option<String> {
+    for (writer, change) in changes {
+        let job = control.jobs().job(&job_of(writer)).await;
+        let job = job.and_then(|job| postcard::from_bytes::<u64>(&job.spec.body).ok());
+        if job.is_none_or(|number| number < change.number) {
+            return Some(format!("job {} (found {job:?}, expected {})", job_of(writer), change.number));
+        }
+        let labels = control.labels_of(worker_of(writer)).await;
+        let labels = labels.and_then(|labels| labels.items().first()?.name().parse::<u64>().ok());
+        if labels.is_none_or(|number| number < change.number) {
+            return Some(format!(
+                "the labels of {} (found {labels:?}, expected {})",
+                worker_of(writer),
+                change.number
+            ));
+        }
+    }
+    None
+}
+
+/// Returns whether a control node reports that the cluster has formed and its metadata is in sync.
+pub(crate) fn is_ready(control: &Control) -> bool {
+    control.formation().borrow().is_formed() && control.sync_state().borrow().is_whole
+}
+
+/// Makes a change on a control node every few seconds, for as long as the node runs.
+pub(crate) async fn make_changes(cluster: Cluster, boot: Boot, control: Control) {
+    let mut random = stream(cluster.world.seed, &format!("notes {}", boot));
+    loop {
+        sleep(Duration::from_millis(random.u64(1_000..4_000))).await;
+        if !cluster.is_idle_phase()
+            && is_ready(&control)
+            && let Ok(change) = write(&cluster, &control).await
+        {
+            cluster.changes.confirm(control.id(), change);
+        }
+    }
+}
+
+/// Checks after the faults that every control node accepts a change, and that all others learn of it in time.
+pub(crate) async fn check_changes(cluster: &Cluster) {
+    let controls = cluster.running_controls();
+    for control in &controls {
+        let limit = cluster.elapsed() + CHANGES_WITHIN;
+        let change = loop {
+            match write(cluster, control).await {
+                Ok(change) => break change,
+                Err(why) if cluster.elapsed() >= limit => {
+                    let what = format!("{} does not accept changes: {why}", control.id());
+                    return cluster.history().violated(name::CHANGES_REACH_ALL, what);
+                }
+                Err(_) => sleep(POLL_INTERVAL).await,
+            }
+        };
+        let (change, limit) =
+            (BTreeMap::from([(control.id().clone(), change)]), cluster.elapsed() + CHANGES_WITHIN);
+        for other in &controls {
+            while let Some(missing) = missing_change(other, &change).await {
+                if cluster.elapsed() >= limit {
+                    let what = format!("{} has not received the change to {missing}", other.id());
+                    return cluster.history().violated(name::CHANGES_REACH_ALL, what);
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+        }
+    }
+}
+
+/// Checks a control node that has just become ready after a blackout. It must know all previously confirmed
+/// changes, and a new change must increase the job's version.
+pub(crate) async fn check_recovered_state(
+    cluster: &Cluster,
+    control: &Control,
+    confirmed: &BTreeMap<NodeId, Change>,
+) {
+    let history = cluster.history();
+    if let Some(missing) = missing_change(control, confirmed).await {
+        history.violated(
+            name::READY_KNOWS,
+            format!("{} is ready but lacks the change to {missing}", control.id()),
+        );
+    }
+    for wanted in history.wanted_jobs() {
+        let name = wanted.job.parse().expect("the job name should be valid");
+        if control.jobs().job(&name).await.is_none() {
+            let what = format!("{} is ready but does not know job {name}", control.id());
+            history.violated(name::READY_KNOWS, what);
+        }
+    }
+    let before = confirmed.get(control.id()).map_or(0, |change| change.version);
+    if let Ok(Change { version, .. }) = write(cluster, control).await
+        && version <= before
+    {
+        let what = format!(
+            "{} changed its job from version {before} to version {version}, which is not higher",
+            control.id()
+        );
+        history.violated(name::READY_KNOWS, what);
+    }
+}

@@ -1,0 +1,158 @@
+//! The job workload: applies the built-in jobs once and leaves them to the cluster, while a simulated
+//! operator stops random tasks.
+
+use std::time::Duration;
+
+use phalanx::{
+    ClusterEvent, ClusterEvents, Count, InstanceState, JobEvent, JobSpec, Jobs, LostPolicy, RestartPolicy,
+    UpdatePolicy,
+};
+use phalanx_base::{Boot, Role};
+use tokio::time::{sleep, timeout};
+
+use super::changes::make_changes;
+use super::on_each_control;
+use super::steady::Steady;
+use crate::cluster::Cluster;
+use crate::job_entry::{JobEntry, WantedJob, instance_of};
+use crate::world::World;
+use crate::world::random::stream;
+
+/// Name prefix of the built-in jobs.
+pub(crate) const JOB_PREFIX: &str = "phalanx-sim/";
+
+/// Timeout for a request to a node, which may be paused.
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Grace period of a task that the operator stops.
+pub(super) const GRACE: Duration = Duration::from_secs(3);
+
+/// Time within which all workers connect at the start of a run.
+const WORKERS_JOIN_WITHIN: Duration = Duration::from_secs(5);
+
+/// Interval between checks of a condition that is being waited for.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Returns three job specs: one whose tasks stay on a lost worker, one whose tasks are replaced elsewhere,
+/// and one with a task on each worker.
+fn specs(seed: u64, workers: u32) -> Vec<JobSpec> {
+    let on_lost = match seed % 2 {
+        0 => LostPolicy::Replace { lost_after: Duration::from_secs(5) },
+        _ => LostPolicy::StopAfter(Duration::from_secs(5)),
+    };
+    let jobs = [
+        // Each worker gets several tasks, so that a faulty drain could stop too many at once.
+        ("staying", Count::Exactly(2 * workers), LostPolicy::Keep, None),
+        ("moving", Count::Exactly(3), on_lost, None),
+        // With `restarts_max` at 0, a task that exits on its own is not restarted, but one that is stopped
+        // is.
+        ("everywhere", Count::PerNode, LostPolicy::Keep, Some(0)),
+    ];
+    let spec = |(name, count, on_lost, restarts_max): (&str, Count, LostPolicy, Option<u32>)| {
+        let name = format!("{JOB_PREFIX}{name}").parse().expect("the job name should be valid");
+        let spec = Jobs::spec::<Steady>(name, &seed, count).expect("a number should be a valid job input");
+        let pause_max = Duration::from_secs(5);
+        let restart = RestartPolicy { pause_max, restarts_max, ..RestartPolicy::default() };
+        let update = UpdatePolicy { healthy_after: Duration::from_secs(2), ..UpdatePolicy::default() };
+        JobSpec { on_lost, restart, update, stop_grace: Duration::from_secs(5), ..spec }
+    };
+    jobs.into_iter().map(spec).collect()
+}
+
+/// Applies the built-in jobs, then stops one of their tasks from time to time until the faults end.
+pub(crate) async fn run_jobs(cluster: Cluster) {
+    let workers = cluster.world.machines.values().filter(|machine| machine.role == Role::Worker).count();
+    let workers = u32::try_from(workers).unwrap_or(u32::MAX / 2);
+    if workers == 0 {
+        return;
+    }
+    // Wait for all workers, or the first one to connect would get every task.
+    sleep(WORKERS_JOIN_WITHIN).await;
+    for spec in specs(cluster.world.seed, workers) {
+        let Some(_work) = cluster.operators.begin_operation().await else { return };
+        apply(&cluster, &spec).await;
+        cluster.history().record_job(&JobEntry::Wanted(WantedJob::of(&spec)));
+    }
+    stop_tasks(&cluster).await;
+}
+
+/// Applies a job, retrying until a majority of the control nodes is running and every running one knows the
+/// job.
+pub(super) async fn apply(cluster: &Cluster, spec: &JobSpec) {
+    let majority =
+        cluster.world.machines.values().filter(|machine| machine.role == Role::Control).count() / 2 + 1;
+    loop {
+        let running = cluster.running_controls();
+        let mut up_to_date = 0;
+        for control in &running {
+            let known = timeout(REQUEST_TIMEOUT, control.jobs().job(&spec.name)).await;
+            up_to_date += usize::from(matches!(known, Ok(Some(job)) if job.spec.body == spec.body));
+        }
+        if up_to_date == running.len() && up_to_date >= majority {
+            return;
+        }
+        if let Some(control) = running.first().filter(|_| up_to_date == 0) {
+            // A control node that stops during the call may already have replicated the job.
+            let _ = timeout(REQUEST_TIMEOUT, control.jobs().apply(spec.clone())).await;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Stops or kills a random task from time to time through a control node, as an operator would. Does nothing
+/// before the first fault.
+async fn stop_tasks(cluster: &Cluster) {
+    let mut random = stream(cluster.world.seed, "stops");
+    loop {
+        sleep(Duration::from_millis(random.u64(5_000..25_000))).await;
+        let (index, is_killed) = (random.usize(..), random.bool());
+        let Some(_work) = cluster.operators.begin_operation().await else { return };
+        let tasks = cluster.history().running_tasks();
+        if cluster.is_idle_phase() || !cluster.history().has_had_fault() || tasks.is_empty() {
+            continue;
+        }
+        let (worker, instance) = &tasks[index % tasks.len()];
+        let Some(control) = cluster.running_controls().into_iter().next() else { continue };
+        let stopping = async {
+            let worker = control.worker(worker);
+            let tasks = worker.tasks().await.ok()?;
+            let task = tasks.into_iter().find(|task| task.instance.as_ref() == Some(instance))?.task;
+            if is_killed {
+                worker.kill_task(&task).await.ok()
+            } else {
+                worker.stop_task(&task, GRACE).await.ok()
+            }
+        };
+        // Skip a task whose worker is unreachable.
+        let _ = timeout(REQUEST_TIMEOUT, stopping).await;
+    }
+}
+
+/// Runs on every control node for the whole simulation: records the attempt outcomes that the node reports,
+/// and makes a change from time to time.
+pub(crate) async fn watch_controls(cluster: Cluster) {
+    on_each_control(&cluster, |process, control| {
+        let ends = record_outcomes(cluster.clone(), process.boot.clone(), control.subscribe_since(0));
+        World::run_in(&process, Box::pin(ends));
+        World::run_in(&process, Box::pin(make_changes(cluster.clone(), process.boot.clone(), control)));
+    })
+    .await;
+}
+
+/// Records each terminal state that a control node reports for a task of the built-in jobs, until the node
+/// stops.
+async fn record_outcomes(cluster: Cluster, by: Boot, mut events: ClusterEvents) {
+    while let Some(event) = events.next().await {
+        let ClusterEvent::Job(JobEvent::InstanceChanged { tag, to, node: Some(worker), reason, .. }) = event
+        else {
+            continue;
+        };
+        if !to.is_terminal() || !tag.job.as_str().starts_with(JOB_PREFIX) {
+            continue;
+        }
+        if let Some(instance) = instance_of(&tag) {
+            let (by, state): (Boot, InstanceState) = (by.clone(), to);
+            cluster.history().record_job(&JobEntry::ToldEnd { by, worker, instance, state, reason });
+        }
+    }
+}

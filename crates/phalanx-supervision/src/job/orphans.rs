@@ -1,0 +1,83 @@
+//! Orphan tasks, which run but should not: old attempts that returned with their worker, and duplicates of
+//! the current attempt.
+
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+use phalanx_base::NodeId;
+
+use crate::name::{Attempt, InstanceName};
+use crate::record::TaskName;
+
+/// The maximum number of orphans tracked per job. A later task listing finds the rest.
+pub(crate) const ORPHANS_MAX: usize = 10_000;
+
+#[derive(Debug)]
+pub(crate) struct Orphan {
+    pub(crate) task: TaskName,
+    /// When the next stop request is due.
+    pub(crate) stop_at: Instant,
+    /// Whether the task may have received a stop request, possibly from another supervisor or an operator.
+    pub(crate) is_stop_sent: bool,
+    /// The latest listing number when the task was last seen. If a later listing lacks the task, it has
+    /// ended.
+    seen: u64,
+}
+
+/// Identifies an orphan task by instance, attempt and worker.
+pub(crate) type OrphanKey = (InstanceName, Attempt, NodeId);
+
+#[derive(Debug, Default)]
+pub(crate) struct Orphans(BTreeMap<OrphanKey, Orphan>);
+
+impl Orphans {
+    /// Adds an orphan that is sent stop requests from `stop_at` on, or refreshes a known one.
+    pub(crate) fn add(&mut self, stop_at: Instant, name: OrphanKey, task: TaskName, seen: u64) {
+        if let Some(orphan) = self.0.get_mut(&name) {
+            (orphan.task, orphan.seen) = (task, seen);
+        } else if self.0.len() < ORPHANS_MAX {
+            self.0.insert(name, Orphan { task, stop_at, is_stop_sent: true, seen });
+        }
+    }
+
+    /// Adds a set-aside attempt, which has not been sent a stop request by any supervisor.
+    pub(crate) fn add_set_aside(&mut self, now: Instant, name: &OrphanKey, task: TaskName, seen: u64) {
+        self.add(now, name.clone(), task, seen);
+        if let Some(orphan) = self.0.get_mut(name) {
+            orphan.is_stop_sent = false;
+        }
+    }
+
+    pub(crate) fn remove(&mut self, name: &OrphanKey) -> Option<Orphan> {
+        self.0.remove(name)
+    }
+
+    pub(crate) fn remove_on_node(&mut self, node: &NodeId) {
+        self.0.retain(|(.., at), _| at != node);
+    }
+
+    /// Drops the orphans on `node` that a complete task listing did not contain. Returns whether there were
+    /// any.
+    pub(crate) fn handle_listed(&mut self, node: &NodeId, listing: u64) -> bool {
+        let before = self.0.len();
+        self.0.retain(|(.., at), orphan| at != node || orphan.seen >= listing);
+        self.0.len() < before
+    }
+
+    pub(crate) fn has(&self, instance: &InstanceName) -> bool {
+        let first = self.0.keys().find(|(name, ..)| name >= instance);
+        first.is_some_and(|(name, ..)| name == instance)
+    }
+
+    pub(crate) fn contains(&self, name: &OrphanKey) -> bool {
+        self.0.contains_key(name)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (&OrphanKey, &mut Orphan)> {
+        self.0.iter_mut()
+    }
+}

@@ -1,0 +1,227 @@
+//! Chooses the worker for an instance. Workers with capacity are ranked by the job's preferences, and ties go
+//! to the worker with the fewest instances of the job.
+//!
+//! Load reports lag task starts by seconds. Ranking by load alone would therefore send all instances to the
+//! worker that was least loaded, which only `Ranking::Pack` intends.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::fmt;
+
+use phalanx_base::{NodeId, NodeStatus};
+use phalanx_placement::{
+    Choice, Class, NeverPlaceable, Preferences, Purpose, Ranked, Ranking, Requirements, WorkerView, choose,
+};
+
+use crate::backoff::mixed;
+use crate::nodes::{Node, Nodes};
+use crate::spec::JobSpec;
+
+/// The number of top-ranked workers among which the one with the fewest instances is chosen.
+const RANKED: usize = Preferences::RANKED_MAX;
+
+/// The largest differences in score and in task count at which two workers count as equally good.
+const NEAR_SCORE: f64 = 0.03;
+const NEAR_TASKS: u32 = 1;
+
+/// A job's placement rules: which workers may run its instances, and which are preferred.
+#[derive(Debug)]
+pub(crate) struct PlacementRules {
+    class: Class,
+    requirements: Requirements,
+    preferences: Preferences,
+}
+
+/// The number of a job's instances on each worker.
+pub(crate) type InstanceCounts = BTreeMap<NodeId, u32>;
+
+/// The reason why an instance cannot be placed now.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Obstacle {
+    /// No worker meets the requirements.
+    Never(NeverPlaceable),
+    /// All `workers` eligible workers are full, each with between `fewest` and `most` tasks.
+    Full { workers: usize, fewest: u32, most: u32 },
+}
+
+impl Obstacle {
+    /// Returns whether the obstacle may go away with time.
+    pub(crate) fn is_transient(&self) -> bool {
+        match self {
+            Self::Never(never) => never.may_pass(),
+            Self::Full { .. } => true,
+        }
+    }
+}
+
+impl fmt::Display for Obstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Never(never) => never.fmt(f),
+            Self::Full { workers, fewest, most } => {
+                let be = if *workers == 1 { "worker is" } else { "workers are" };
+                let between = if fewest == most { "of" } else { "to" };
+                write!(f, "{workers} {be} full ({fewest} {between} {most} tasks)")
+            }
+        }
+    }
+}
+
+impl PlacementRules {
+    pub(crate) fn new(spec: &JobSpec) -> Self {
+        let class = spec.class.clone();
+        Self {
+            requirements: Requirements {
+                purpose: Purpose::Task,
+                class: Some(class.clone()),
+                ..spec.requirements.clone()
+            },
+            preferences: spec.preferences.clone().ranked(RANKED),
+            class,
+        }
+    }
+
+    /// Returns whether the worker meets the job's lasting requirements: it has the class and the labels, and
+    /// is not excluded.
+    pub(crate) fn matches(&self, node: &Node) -> bool {
+        self.may_stay_on(node) && self.requirements.selector.matches(&node.report.labels)
+    }
+
+    /// Returns whether a running instance may stay on the worker. Object affinity is ignored: a task keeps
+    /// its pinned input even if the worker has dropped the object.
+    pub(crate) fn may_stay_on(&self, node: &Node) -> bool {
+        let report = &node.report;
+        let mut label_clauses =
+            self.requirements.selector.clauses().iter().filter(|clause| clause.object().is_none());
+        report.classes.contains(&self.class)
+            && self.requirements.knows_checks(&report.classes)
+            && label_clauses.all(|clause| clause.matches(&report.labels))
+            && !self.requirements.excluded.contains(&report.node)
+    }
+
+    /// Chooses the best worker for another instance. The `avoided` worker is chosen only if there is no
+    /// other.
+    ///
+    /// # Errors
+    /// Returns the reason if no worker can take the instance.
+    pub(crate) fn place(
+        &self,
+        nodes: &Nodes,
+        counts: &InstanceCounts,
+        avoided: Option<&NodeId>,
+        seed: u64,
+    ) -> Result<NodeId, Obstacle> {
+        let random = mixed(seed);
+        let place = |is_full: &dyn Fn(&Node) -> bool| {
+            let views = nodes.iter().map(|(name, node)| {
+                let view = view(name, node, counts);
+                // The tasks on a full worker still count towards the spread preferences.
+                let status = if is_full(node) { NodeStatus::Standby } else { view.status };
+                WorkerView { status, ..view }
+            });
+            let choice = choose(&self.requirements, &self.preferences, views, random)?;
+            Ok(self.pick(&choice, nodes, counts, avoided, random).clone())
+        };
+        // A worker that has refused a task is retried only if no other worker has capacity.
+        let may_try = Cell::new(false);
+        let has_refused = |node: &Node| {
+            let has_refused = node.capacity.has_refused(&self.class);
+            may_try.set(may_try.get() || has_refused && self.full_at(node).is_none());
+            has_refused
+        };
+        let placed = match place(&has_refused) {
+            Err(_) if may_try.get() => place(&|node| self.full_at(node).is_some()),
+            placed => placed,
+        };
+        placed.map_err(|never| self.full(nodes).unwrap_or(Obstacle::Never(never)))
+    }
+
+    /// Picks one of the two best workers with the fewest instances of the job. If they are about equal, the
+    /// choice is random, so that control nodes that place other jobs from the same reports do not all pick
+    /// the same worker.
+    fn pick<'c>(
+        &self,
+        choice: &'c Choice<'_>,
+        nodes: &Nodes,
+        counts: &InstanceCounts,
+        avoided: Option<&NodeId>,
+        random: u64,
+    ) -> &'c NodeId {
+        let ranked = choice.ranked().iter().filter(|ranked| Some(&ranked.node) != avoided);
+        let Some(best) = ranked.clone().next() else { return choice.best() };
+        if matches!(self.preferences.ranking(), Ranking::Pack(_)) {
+            return &best.node;
+        }
+        let instances = |ranked: &Ranked<'_>| counts.get(&ranked.node).copied().unwrap_or(0);
+        let as_good = || ranked.clone().filter(|ranked| is_as_good(best, ranked));
+        let fewest = as_good().map(instances).min().unwrap_or(0);
+        let mut emptiest = as_good().filter(|ranked| instances(ranked) == fewest);
+        let first = emptiest.next().unwrap_or(best);
+        let tasks = |ranked: &Ranked<'_>| nodes.node(&ranked.node).map_or(0, |node| node.capacity.tasks());
+        let second = emptiest.next().filter(|second| {
+            first.score.total() - second.score.total() <= NEAR_SCORE
+                && tasks(second) <= tasks(first).saturating_add(NEAR_TASKS)
+        });
+        // `choose` has already used this value, so derive another.
+        let is_second = mixed(random) % 2 == 1;
+        &second.filter(|_| is_second).unwrap_or(first).node
+    }
+
+    /// Checks whether the worker can take another instance now.
+    ///
+    /// # Errors
+    /// Returns the reason if the worker is ineligible or full.
+    pub(crate) fn check(&self, node: &Node) -> Result<(), Obstacle> {
+        self.check_eligible(node).map_err(Obstacle::Never)?;
+        let full = |at| Obstacle::Full { workers: 1, fewest: at, most: at };
+        self.full_at(node).map_or(Ok(()), |at| Err(full(at)))
+    }
+
+    /// Checks whether the worker meets the requirements, ignoring its capacity.
+    fn check_eligible(&self, node: &Node) -> Result<(), NeverPlaceable> {
+        let view = view(&node.report.node, node, &InstanceCounts::new());
+        choose(&self.requirements, &self.preferences, [view], 0).map(|_| ())
+    }
+
+    /// Returns whether an eligible worker now has fewer tasks than when it was full.
+    pub(crate) fn has_freed_capacity(&self, nodes: &Nodes) -> bool {
+        nodes
+            .iter()
+            .any(|(_, node)| node.capacity.is_below_limit(&self.class) && self.check_eligible(node).is_ok())
+    }
+
+    /// Returns the task count at which the worker refused this job's class, if it is still full.
+    fn full_at(&self, node: &Node) -> Option<u32> {
+        node.capacity.full_at(&self.class)
+    }
+
+    /// Summarizes the eligible workers that are full, or returns `None` if there are none.
+    pub(crate) fn full(&self, nodes: &Nodes) -> Option<Obstacle> {
+        let full = nodes.iter().filter_map(|(_, node)| Some((node, self.full_at(node)?)));
+        let caps = full.filter(|(node, _)| self.check_eligible(node).is_ok()).map(|(_, at)| at);
+        caps.fold(None, |known, at| {
+            let (workers, fewest, most) = known.unwrap_or((0, at, at));
+            Some((workers + 1, at.min(fewest), at.max(most)))
+        })
+        .map(|(workers, fewest, most)| Obstacle::Full { workers, fewest, most })
+    }
+}
+
+fn view<'n>(name: &'n NodeId, node: &'n Node, counts: &InstanceCounts) -> WorkerView<'n> {
+    WorkerView {
+        classes: &node.report.classes,
+        metrics: node.report.metrics,
+        tasks: node.capacity.tasks(),
+        tasks_of_job: counts.get(name).copied().unwrap_or(0),
+        ..WorkerView::new(name, &node.report.labels, node.status())
+    }
+}
+
+/// Returns whether two workers differ only in load, and not in spread or affinity.
+fn is_as_good(best: &Ranked<'_>, other: &Ranked<'_>) -> bool {
+    let weight = |ranked: &Ranked<'_>| -> i32 {
+        ranked.score.affinities().map(|affinity| i32::from(affinity.weight_percent)).sum()
+    };
+    best.score.crowds().map(|(_, tasks)| tasks).eq(other.score.crowds().map(|(_, tasks)| tasks))
+        && weight(best) == weight(other)
+}

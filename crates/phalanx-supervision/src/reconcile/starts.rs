@@ -1,0 +1,223 @@
+//! Starts pending instances: chooses a worker, persists the choice, and only then sends the start request.
+
+use phalanx_base::NodeId;
+
+use crate::action::Action;
+use crate::backoff::hashed;
+use crate::event::JobEvent;
+use crate::instance::{Change, Instance};
+use crate::job::Job;
+use crate::name::InstanceName;
+use crate::placement::{InstanceCounts, Obstacle};
+use crate::reconcile::{Pass, STARTS_IN_FLIGHT_MAX};
+use crate::record::Place;
+use crate::state::InstanceState;
+
+/// The minimum interval between `Waiting` events for one job.
+const WAITING_EVENT_INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);
+
+/// The reason why an instance cannot be placed.
+struct Reason {
+    text: String,
+    is_transient: bool,
+    /// The instance that waits for capacity, if that is the reason.
+    awaiting_capacity: Option<InstanceName>,
+}
+
+impl Reason {
+    fn transient(text: impl Into<String>) -> Self {
+        Self { text: text.into(), is_transient: true, awaiting_capacity: None }
+    }
+
+    fn obstacle(name: &InstanceName, obstacle: &Obstacle) -> Self {
+        let awaiting_capacity = matches!(obstacle, Obstacle::Full { .. }).then(|| name.clone());
+        let text = crate::text::reason(obstacle.to_string());
+        Self { text, is_transient: obstacle.is_transient(), awaiting_capacity }
+    }
+}
+
+/// The number of instances that cannot be placed, and the first reason.
+#[derive(Default)]
+struct Waiting {
+    instances: usize,
+    reason: Option<Reason>,
+}
+
+impl Waiting {
+    fn count(&mut self, reason: impl FnOnce() -> Reason) {
+        self.instances += 1;
+        self.reason.get_or_insert_with(reason);
+    }
+}
+
+/// Chooses workers for the pending instances that may start now.
+pub(crate) fn place(job: &mut Job, pass: &mut Pass<'_>) {
+    let pending = job.wanted(pass.nodes).filter(|instance| instance.state() == InstanceState::Pending);
+    let pending: Vec<InstanceName> = pending.map(|instance| instance.record.instance.clone()).collect();
+    if let Some(until) = pass.nodes.starts_delayed_until(pass.now).filter(|_| !pending.is_empty()) {
+        return pass.wake(until);
+    }
+    let mut waiting = Waiting::default();
+    let starting = job.instances.values().filter(|instance| instance.state() == InstanceState::Starting);
+    let mut in_flight = starting.count();
+    let mut counts = if pending.is_empty() { InstanceCounts::new() } else { counts(job) };
+    let mut is_unplaceable = false;
+    let (mut has_freed_capacity, mut full) = (None, None);
+    job.awaits_capacity = false;
+    for name in pending {
+        let Some(instance) = job.instances.get(&name) else { continue };
+        if let Some(mut until) = instance.wait_until {
+            if let Some(from) = instance.capacity_retry_from
+                && *has_freed_capacity.get_or_insert_with(|| job.placement.has_freed_capacity(pass.nodes))
+            {
+                until = until.min(from);
+            }
+            if until > pass.now {
+                if instance.capacity_retry_from.is_some() {
+                    job.awaits_capacity = true;
+                    if let Some(full) = full.get_or_insert_with(|| job.placement.full(pass.nodes)) {
+                        waiting.count(|| Reason::obstacle(&name, full));
+                    }
+                }
+                pass.wake(until);
+                continue;
+            }
+        }
+        if instance.record.replaces_lost && !pass.may_replace {
+            waiting.count(|| {
+                Reason::transient(
+                    "replacement is suspended: too many workers are lost, or there is no majority",
+                )
+            });
+            continue;
+        }
+        let is_current = job.stable_for(instance).is_none();
+        if is_unplaceable && is_current || in_flight >= STARTS_IN_FLIGHT_MAX {
+            waiting.instances += usize::from(is_unplaceable);
+            continue;
+        }
+        job.placements += 1;
+        match choose(job, &name, instance, pass, &counts) {
+            Ok(node) => {
+                in_flight += 1;
+                *counts.entry(node.clone()).or_default() += 1;
+                begin(job, &name, node, pass);
+            }
+            Err(reason) => {
+                // All numbered instances of one version have the same requirements.
+                is_unplaceable |= is_current && matches!(name, InstanceName::Index(_));
+                waiting.count(|| reason);
+            }
+        }
+    }
+    report_waiting(job, waiting, pass);
+}
+
+/// Chooses the worker for an instance, or returns the reason why there is none.
+fn choose(
+    job: &Job,
+    name: &InstanceName,
+    instance: &Instance,
+    pass: &Pass<'_>,
+    counts: &InstanceCounts,
+) -> Result<NodeId, Reason> {
+    let chosen = match name {
+        InstanceName::Index(_) => {
+            let seed = hashed(pass.seed, job.spec.name.as_str()).wrapping_add(job.placements);
+            job.placement_of(instance).place(pass.nodes, counts, instance.avoided.as_ref(), seed)
+        }
+        InstanceName::Node(node) => match pass.nodes.node(node) {
+            Some(found) => job.placement_of(instance).check(found).map(|()| node.clone()),
+            None => return Err(Reason::transient(format!("worker {node} is unknown"))),
+        },
+    };
+    chosen.map_err(|obstacle| Reason::obstacle(name, &obstacle))
+}
+
+fn counts(job: &Job) -> InstanceCounts {
+    let mut counts = InstanceCounts::new();
+    for node in job.instances.values().filter(|one| one.state().is_live()).filter_map(Instance::node) {
+        *counts.entry(node.clone()).or_default() += 1;
+    }
+    counts
+}
+
+fn begin(job: &mut Job, name: &InstanceName, node: NodeId, pass: &mut Pass<'_>) {
+    let Some(generation) = pass.nodes.node(&node).map(|node| node.report.generation) else { return };
+    let Some(version) = job.instances.get(name).map(|one| job.spec_of(one).task_version) else { return };
+    let Some(instance) = job.instances.get_mut(name) else { return };
+    pass.nodes.count_sent(&node);
+    instance.change.take_if(|change| *change == Change::Update);
+    instance.is_verified &= instance.record.task_version == version;
+    instance.record.clear_no_capacity();
+    instance.record.place = Some(Place { node, generation, task: None });
+    instance.record.task_version = version;
+    (instance.is_start_sent, instance.wait_until, instance.capacity_retry_from) = (false, None, None);
+    instance.catch_up();
+    instance.transition(InstanceState::Starting, "a worker was chosen", &mut pass.context());
+}
+
+/// Emits a `Waiting` event if the number of waiting instances or their reason has changed.
+fn report_waiting(job: &mut Job, waiting: Waiting, pass: &mut Pass<'_>) {
+    let Some(Reason { text: reason, is_transient, awaiting_capacity }) = waiting.reason else {
+        job.last_waiting_event = None;
+        return;
+    };
+    if let Some((instances, last_reason, at)) = &job.last_waiting_event {
+        let is_unchanged = *instances == waiting.instances && *last_reason == reason;
+        if is_unchanged {
+            return;
+        }
+        if pass.now < *at + WAITING_EVENT_INTERVAL {
+            return pass.wake(*at + WAITING_EVENT_INTERVAL);
+        }
+    }
+    job.last_waiting_event = Some((waiting.instances, reason.clone(), pass.now));
+    if let Some(instance) = awaiting_capacity.and_then(|name| job.instances.get_mut(&name))
+        && instance.record.mark_no_capacity(&reason)
+    {
+        instance.touch();
+    }
+    let name = job.spec.name.clone();
+    pass.events.push(JobEvent::Waiting {
+        job: name,
+        instances: waiting.instances,
+        reason,
+        may_pass: is_transient,
+    });
+}
+
+/// Sends the start requests of the attempts whose records are durable.
+pub(crate) fn send(job: &mut Job, pass: &mut Pass<'_>) {
+    let stop_after = job.spec.on_lost.stop_after();
+    let is_ready = |one: &&Instance| {
+        one.state() == InstanceState::Starting && !one.is_start_sent && one.durable >= one.record.revision
+    };
+    let task_of = |one: &Instance| {
+        let spec = job.spec_of(one);
+        (one.record.instance.clone(), spec.task_version, spec.class.clone(), spec.body.clone())
+    };
+    let ready: Vec<_> = job.instances.values().filter(is_ready).map(task_of).collect();
+    for (name, version, class, body) in ready {
+        let Some(instance) = job.instances.get_mut(&name) else { continue };
+        let record = &instance.record;
+        let Some(place) = record.place.clone() else { continue };
+        let obstacle = if record.replaces_lost && !pass.may_replace {
+            Some("replacement is suspended: too many workers are lost, or there is no majority")
+        } else {
+            (record.task_version != version).then_some("the task version changed before the start")
+        };
+        if let Some(reason) = obstacle {
+            instance.end_as_requested(InstanceState::Killed, reason, &mut pass.context());
+            pass.is_unfinished = true;
+            continue;
+        }
+        let tag = record.tag();
+        let start =
+            || Action::Start { tag, node: place.node, generation: place.generation, class, body, stop_after };
+        if !pass.enqueue(start) {
+            return;
+        }
+        (instance.is_start_sent, instance.start_sent_at) = (true, Some(pass.now));
+    }
+}

@@ -1,0 +1,250 @@
+//! The bulk connection state of one link: the current connection, whether another may be attempted, and the
+//! streams received on it.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use phalanx_base::{Lane, Role};
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout};
+
+use super::BulkConnector;
+use super::negotiation::establish;
+use super::task::serve;
+use crate::auth::bulk::Name;
+use crate::handshake::End;
+use crate::mux::carrier::{Halves, MuxCarrier};
+use crate::quic::carrier::QuicCarrier;
+
+/// How long opening a bulk stream waits for a bulk connection, in addition to the round trips. This allows
+/// for a busy peer. After that it is better to start the transfer over QUIC.
+const SETUP_GRACE: Duration = Duration::from_millis(300);
+/// The number of round trips allowed for setting up a bulk connection: the name, TCP, TLS and the tags, plus
+/// one for a lost packet.
+const ROUND_TRIPS: u32 = 6;
+/// How long bulk streams stay on QUIC after a bulk connection could not be established. Firewalls rarely
+/// change, and each attempt delays one transfer.
+const RETRY_BACKOFF: Duration = Duration::from_secs(300);
+/// The maximum number of bulk connections per link, counting the current one and those about to close.
+/// Further ones are rejected.
+const CONNECTIONS_MAX: usize = 4;
+/// The idle time after which no new stream is opened on a bulk connection. The peer sees the idle period
+/// start slightly earlier or later, and waits a little longer before it closes the connection, so a new
+/// stream never races with the close.
+pub(super) const IDLE_MAX: Duration = Duration::from_secs(30);
+
+/// The slot for a link's bulk connection, which may be empty.
+pub(crate) struct BulkSlot {
+    /// The endpoint's connector, or `None` if the network has no TCP.
+    pub(super) connector: Option<Arc<BulkConnector>>,
+    /// Whether this node dials or accepts the bulk connection. This can differ from which end dialled the
+    /// link.
+    pub(super) end: End,
+    state: Mutex<State>,
+    /// Notified when a stream arrives or a bulk connection ends.
+    arrived: Notify,
+    /// Notified when a connection attempt ends.
+    attempt_finished: Notify,
+}
+
+#[derive(Default)]
+pub(super) struct State {
+    current: Option<Arc<MuxCarrier>>,
+    attempt: Attempt,
+    /// Streams received on bulk connections and not yet accepted. Bounded by the number of streams that the
+    /// peer may have open.
+    arrivals: VecDeque<Halves>,
+    /// The number of bulk connections being served, including those about to close.
+    connection_count: usize,
+    /// The name that the next bulk connection must present.
+    pub(super) name: Option<Name>,
+}
+
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+enum Attempt {
+    #[default]
+    None,
+    InFlight,
+    /// The last attempt failed or took too long. No new one starts before this time.
+    NotBefore(Instant),
+}
+
+/// The path that a new bulk stream takes.
+enum StreamPath {
+    Bulk(Arc<MuxCarrier>),
+    Quic,
+    /// The stream must wait for a bulk connection. If `begin` is set, the caller starts the attempt.
+    Wait {
+        begin: bool,
+    },
+}
+
+impl State {
+    fn choose_path(&mut self, now: Instant) -> StreamPath {
+        if let Some(mux) = self.current.as_ref().filter(|mux| may_open(mux, now)) {
+            return StreamPath::Bulk(mux.clone());
+        }
+        match self.attempt {
+            Attempt::InFlight => StreamPath::Wait { begin: false },
+            Attempt::NotBefore(at) if now < at => StreamPath::Quic,
+            Attempt::None | Attempt::NotBefore(_) => {
+                self.attempt = Attempt::InFlight;
+                StreamPath::Wait { begin: true }
+            }
+        }
+    }
+}
+
+/// Returns whether new streams may be opened on the bulk connection `mux`.
+fn may_open(mux: &MuxCarrier, now: Instant) -> bool {
+    mux.close_reason().is_none() && mux.idle_since().is_none_or(|since| now < since + IDLE_MAX)
+}
+
+impl BulkSlot {
+    /// Creates an empty slot for a link to a peer with the role `theirs`. `end` says whether this node
+    /// dialled or accepted the link.
+    pub(crate) fn new(connector: Option<Arc<BulkConnector>>, end: End, theirs: Role) -> Self {
+        let ours = connector.as_ref().map_or(Role::Worker, |connector| connector.role);
+        let end = match (ours, theirs) {
+            (Role::Control, Role::Control) => end,
+            (Role::Control, Role::Worker | Role::Operator) => End::Acceptor,
+            (Role::Worker | Role::Operator, _) => End::Dialler,
+        };
+        Self {
+            connector,
+            end,
+            state: Mutex::default(),
+            arrived: Notify::new(),
+            attempt_finished: Notify::new(),
+        }
+    }
+
+    /// Locks the state. Poisoning is ignored because no code that holds the lock can panic during an update.
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the current bulk connection, even if it no longer takes new streams.
+    pub(crate) fn current(&self) -> Option<Arc<MuxCarrier>> {
+        self.state().current.clone()
+    }
+
+    /// Ends the current connection attempt. If it produced no connection, the next attempt waits for
+    /// [`RETRY_BACKOFF`].
+    pub(super) fn finish_attempt(&self) {
+        let mut state = self.state();
+        if state.attempt == Attempt::InFlight {
+            state.attempt = Attempt::NotBefore(Instant::now() + RETRY_BACKOFF);
+        }
+        drop(state);
+        self.attempt_finished.notify_waiters();
+    }
+
+    /// Installs an authenticated bulk connection and returns the future that serves it, which the caller must
+    /// run. Returns `None` if the link has too many.
+    pub(super) fn attach(
+        &self,
+        link: &Arc<QuicCarrier>,
+        mux: Arc<MuxCarrier>,
+    ) -> Option<impl Future<Output = ()> + Send + 'static> {
+        let mut state = self.state();
+        if state.connection_count >= CONNECTIONS_MAX {
+            return None;
+        }
+        (state.current, state.attempt) = (Some(mux.clone()), Attempt::None);
+        state.connection_count += 1;
+        drop(state);
+        self.attempt_finished.notify_waiters();
+        Some(serve(link, mux))
+    }
+
+    #[cfg(test)]
+    pub(crate) fn connection_count(&self) -> usize {
+        self.state().connection_count
+    }
+
+    /// Removes a bulk connection that has ended. All its streams have been queued by now.
+    pub(super) fn detach(&self, mux: &Arc<MuxCarrier>) {
+        let mut state = self.state();
+        state.current.take_if(|current| Arc::ptr_eq(current, mux));
+        state.connection_count -= 1;
+        drop(state);
+        self.arrived.notify_one();
+    }
+
+    pub(super) fn push_arrival(&self, halves: Halves) {
+        self.state().arrivals.push_back(halves);
+        self.arrived.notify_one();
+    }
+
+    /// Takes the next stream that the peer has opened on a bulk connection.
+    pub(crate) fn pop_arrival(&self) -> Option<Halves> {
+        let halves = self.state().arrivals.pop_front()?;
+        halves.0.mark_accepted();
+        Some(halves)
+    }
+
+    /// Waits until a stream may have arrived or a bulk connection has ended. Cancellation safe.
+    pub(crate) async fn arrived(&self) {
+        self.arrived.notified().await;
+    }
+
+    /// Returns whether streams can still be accepted after the link has closed, because the peer sent them
+    /// before the close.
+    pub(crate) fn may_arrive(&self) -> bool {
+        let state = self.state();
+        state.connection_count > 0 || !state.arrivals.is_empty()
+    }
+
+    /// Returns the bulk connection, establishing one if needed. Returns `None` if that fails or takes too
+    /// long.
+    async fn get_or_connect(&self, link: &Arc<QuicCarrier>) -> Option<Arc<MuxCarrier>> {
+        let connector =
+            self.connector.as_ref().filter(|connector| self.end == End::Dialler || connector.listens)?;
+        let mut finished = std::pin::pin!(self.attempt_finished.notified());
+        // Register now, so that an attempt that ends between the check and the wait is not missed.
+        finished.as_mut().enable();
+        match self.state().choose_path(Instant::now()) {
+            StreamPath::Bulk(mux) => return Some(mux),
+            StreamPath::Quic => return None,
+            StreamPath::Wait { begin: false } => {}
+            StreamPath::Wait { begin: true } => {
+                connector.spawn.spawn(Box::pin(establish(connector.clone(), link)))
+            }
+        }
+        let is_finished = timeout(SETUP_GRACE + ROUND_TRIPS * link.round_trip(), finished).await.is_ok();
+        if !is_finished {
+            tracing::debug!(remote = %link.remote(), "no bulk connection was established in time; bulk streams use QUIC");
+            // The attempt may still succeed, and the connection is then used.
+            self.finish_attempt();
+        }
+        self.state().current.clone()
+    }
+}
+
+impl Drop for BulkSlot {
+    fn drop(&mut self) {
+        let name = self.state().name.take();
+        if let (Some(connector), Some(name)) = (&self.connector, name) {
+            connector.forget(&name);
+        }
+    }
+}
+
+impl std::fmt::Debug for BulkSlot {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("BulkSlot").field("current", &self.state().current).finish_non_exhaustive()
+    }
+}
+
+/// Opens a stream on the link's bulk connection. Returns `None` if the stream should use QUIC instead.
+pub(crate) async fn open(link: &Arc<QuicCarrier>) -> Option<Halves> {
+    if link.is_closing() {
+        return None;
+    }
+    // Boxed because this path is rare and would otherwise enlarge every future that opens a stream.
+    let mux = Box::pin(link.bulk().get_or_connect(link)).await?;
+    // Fails if the bulk connection has just been lost.
+    mux.open(Lane::Bulk).await.ok()
+}

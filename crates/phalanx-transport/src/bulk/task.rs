@@ -1,0 +1,83 @@
+//! The task that serves one bulk connection. It queues the streams that the peer opens, and closes the
+//! connection when it is idle or its link closes.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use phalanx_base::Lane;
+use tokio::time::sleep;
+
+use super::link::IDLE_MAX;
+use crate::close::CloseReason;
+use crate::mux::carrier::MuxCarrier;
+use crate::quic::carrier::QuicCarrier;
+
+/// How long after [`IDLE_MAX`] an idle bulk connection is closed. This exceeds the transit time of any stream
+/// opened earlier.
+const CLOSE_GRACE: Duration = Duration::from_secs(5);
+
+/// A guard that closes a bulk connection and detaches it from its link when dropped, even if the runtime
+/// shuts down first.
+struct DetachGuard {
+    link: Weak<QuicCarrier>,
+    mux: Arc<MuxCarrier>,
+}
+
+impl Drop for DetachGuard {
+    fn drop(&mut self) {
+        self.mux.close(CloseReason::Dropped);
+        if let Some(link) = self.link.upgrade() {
+            link.bulk().detach(&self.mux);
+        }
+    }
+}
+
+/// Returns a future that serves the bulk connection `mux` until it or its link closes.
+pub(super) fn serve(
+    link: &Arc<QuicCarrier>,
+    mux: Arc<MuxCarrier>,
+) -> impl Future<Output = ()> + Send + 'static {
+    let connection = link.connection().clone();
+    let guard = DetachGuard { link: Arc::downgrade(link), mux };
+    async move {
+        let DetachGuard { link, mux } = &guard;
+        let closed = connection.closed();
+        tokio::pin!(closed);
+        let idle_max = IDLE_MAX + CLOSE_GRACE;
+        loop {
+            tokio::select! {
+                biased;
+                arrived = mux.next_incoming() => match arrived {
+                    Ok((Lane::Bulk, halves)) => {
+                        let Some(link) = link.upgrade() else { return };
+                        link.bulk().push_arrival(halves);
+                    }
+                    Ok((lane, _)) => {
+                        tracing::warn!(?lane, "the peer opened a non-bulk stream on a bulk connection");
+                        return mux.close(CloseReason::Violation);
+                    }
+                    Err(_lost) => {
+                        // This is the first sign that the peer's process has died. If so, its host answers
+                        // the ping with ICMP: see `evidence`.
+                        if let Some(link) = link.upgrade() {
+                            link.ping();
+                        }
+                        return;
+                    }
+                },
+                _ = &mut closed => break,
+                () = sleep(idle_max) => {
+                    if mux.idle_since().is_some_and(|since| since.elapsed() >= idle_max) {
+                        return;
+                    }
+                }
+            }
+        }
+        // Streams that the peer sent before it closed the link have arrived and can still be accepted.
+        while let Some(Ok((Lane::Bulk, halves))) = mux.next_incoming().now_or_never() {
+            let Some(link) = link.upgrade() else { return };
+            link.bulk().push_arrival(halves);
+        }
+    }
+}

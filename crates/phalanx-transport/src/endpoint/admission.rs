@@ -1,0 +1,109 @@
+//! Admission control for incoming connections: the running handshakes and the diallers queued for a handshake
+//! slot.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quinn::Incoming;
+use tokio::time::{Instant, sleep_until};
+
+use super::running_handshakes::RunningHandshakes;
+use super::source::Source;
+use super::wait_queue::{Turn, WaitQueue};
+use crate::auth::Authenticator;
+use crate::network::ByteStream;
+use crate::quic::settings::WAITING_MAX;
+use crate::tcp::TcpSide;
+
+/// The maximum number of TCP connections queued for a handshake slot. Each uses a file descriptor. On
+/// overflow, a connection from the source with the most is closed.
+const TCP_WAITING_MAX: usize = 256;
+
+/// How long a source waits for its first handshake slot before it evicts a handshake of a source that holds
+/// more than half of all slots. Slots are freed sooner than this unless stalling peers hold them.
+const EVICTION_DELAY: Duration = Duration::from_millis(500);
+
+/// The running and queued handshakes of incoming connections.
+pub(super) struct Admission {
+    pub(super) running: RunningHandshakes,
+    /// QUIC connections that wait for a handshake slot. While slots are scarce, they must pass address
+    /// validation first.
+    pub(super) over_quic: WaitQueue<Incoming>,
+    pub(super) over_tcp: WaitQueue<(Box<dyn ByteStream>, SocketAddr)>,
+}
+
+impl Default for Admission {
+    fn default() -> Self {
+        Self {
+            running: RunningHandshakes::default(),
+            over_quic: WaitQueue::new(WAITING_MAX),
+            over_tcp: WaitQueue::new(TCP_WAITING_MAX),
+        }
+    }
+}
+
+impl Admission {
+    /// Returns the number of running and queued handshakes.
+    pub(super) fn len(&self) -> usize {
+        self.running.len() + self.over_quic.len() + self.over_tcp.len()
+    }
+
+    /// Drops all queued connections, which refuses them.
+    pub(super) fn clear_waiting(&mut self) {
+        self.over_quic.clear();
+        self.over_tcp.clear();
+    }
+
+    /// Starts handshakes for queued connections while slots are free.
+    pub(super) fn fill(
+        &mut self,
+        half_open_max: usize,
+        authenticator: &Arc<Authenticator>,
+        tcp: Option<&Arc<TcpSide>>,
+    ) {
+        while self.running.len() < half_open_max {
+            let turns = self.next_turns();
+            let Some(turn) = turns.iter().flatten().min().copied() else { return };
+            if turns[0] == Some(turn)
+                && let Some(incoming) = self.over_quic.pop(turn.source)
+            {
+                self.running.begin(turn.source, authenticator.clone().incoming(incoming));
+            } else if let Some((io, remote)) = self.over_tcp.pop(turn.source)
+                && let Some(tcp) = tcp
+            {
+                self.running.begin(turn.source, authenticator.clone().incoming_tcp(tcp.clone(), io, remote));
+            }
+        }
+    }
+
+    /// Returns when to evict a handshake and from which source, if one source holds more than half of all
+    /// slots while another waits for its first.
+    pub(super) fn next_eviction(&self, half_open_max: usize) -> Option<(Instant, Source)> {
+        let dominant = self.running.source_exceeding(half_open_max / 2)?;
+        let first = self.next_turns().into_iter().flatten().min().filter(|turn| turn.running == 0)?;
+        Some((first.since + EVICTION_DELAY, dominant))
+    }
+
+    /// Returns the next candidates of the QUIC queue and the TCP queue, in that order.
+    fn next_turns(&self) -> [Option<Turn>; 2] {
+        let running = |source| self.running.count_from(source);
+        [self.over_quic.next(running), self.over_tcp.next(running)]
+    }
+}
+
+/// Sleeps until the given time and returns the source paired with it. Never completes if `time` is `None`.
+pub(super) async fn wait_for_deadline(time: Option<(Instant, Source)>) -> Source {
+    match time {
+        Some((time, source)) => {
+            sleep_until(time).await;
+            source
+        }
+        None => std::future::pending().await,
+    }
+}
+
+pub(super) fn refuse_busy(incoming: Incoming) {
+    tracing::debug!(remote = %incoming.remote_address(), "refused a connection: too many handshakes are in progress");
+    incoming.refuse();
+}

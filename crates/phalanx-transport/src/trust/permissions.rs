@@ -1,0 +1,199 @@
+//! Operator roles and permissions.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+/// The maximum number of job classes in a certificate, which is sent in every handshake.
+const CLASSES_MAX: usize = 16;
+
+/// The maximum length of a job class name, matching the limit for job class definitions.
+const CLASS_NAME_BYTES_MAX: usize = 64;
+
+/// An operator's role. Each role includes the permissions of those before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum OperatorRole {
+    /// Permission to view the cluster's state.
+    Read,
+    /// Permission to run work on the cluster and read its output.
+    Run,
+    /// Permission to do everything.
+    Admin,
+}
+
+impl OperatorRole {
+    /// All roles, from least to most privileged.
+    pub const ALL: [Self; 3] = [Self::Read, Self::Run, Self::Admin];
+
+    /// Returns the role's name: `read`, `run` or `admin`.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Read => "read",
+            Self::Run => "run",
+            Self::Admin => "admin",
+        }
+    }
+}
+
+impl fmt::Display for OperatorRole {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
+    }
+}
+
+/// The error returned when parsing an unknown role name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("unknown role: use read, run or admin")]
+pub struct UnknownRole;
+
+impl FromStr for OperatorRole {
+    type Err = UnknownRole;
+    fn from_str(text: &str) -> Result<Self, UnknownRole> {
+        Self::ALL.into_iter().find(|role| role.as_str() == text).ok_or(UnknownRole)
+    }
+}
+
+/// The reason why a list of job classes is invalid for a certificate.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum PermissionsError {
+    /// Job classes were given for a role other than `run`.
+    #[error("job classes can be listed only for the role run, not for {0}")]
+    NotOfClasses(OperatorRole),
+    /// The list has more than sixteen job classes.
+    #[error(
+        "{count} job classes exceed the limit of {CLASSES_MAX}; list fewer, or omit the list to allow all"
+    )]
+    TooMany {
+        /// The number of job classes in the list.
+        count: usize,
+    },
+    /// The list of job classes is empty.
+    #[error("the list of job classes is empty; list at least one, or omit the list to allow all")]
+    Empty,
+    /// A job class name is empty, too long or contains a control character.
+    #[error("{name:?} is not a valid job class name: a name has 1 to {CLASS_NAME_BYTES_MAX} bytes")]
+    Name {
+        /// The invalid job class name.
+        name: String,
+    },
+}
+
+/// An operator's permissions: a role, optionally limited to certain job classes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Permissions {
+    right: OperatorRole,
+    classes: Option<BTreeSet<String>>,
+}
+
+impl Permissions {
+    /// Creates permissions with the given role for all job classes.
+    #[must_use]
+    pub fn new(role: OperatorRole) -> Self {
+        Self { right: role, classes: None }
+    }
+
+    /// Creates permissions to run only the given job classes. The role must be [`OperatorRole::Run`].
+    ///
+    /// # Errors
+    /// Returns a [`PermissionsError`] if the role is a different one or the list is invalid.
+    pub fn for_classes(
+        role: OperatorRole,
+        classes: impl IntoIterator<Item = impl Into<String>>,
+    ) -> Result<Self, PermissionsError> {
+        let permissions = Self { right: role, classes: Some(classes.into_iter().map(Into::into).collect()) };
+        permissions.check().map(|()| permissions)
+    }
+
+    pub(super) fn check(&self) -> Result<(), PermissionsError> {
+        let Some(classes) = &self.classes else { return Ok(()) };
+        if self.right != OperatorRole::Run {
+            return Err(PermissionsError::NotOfClasses(self.right));
+        }
+        if classes.is_empty() {
+            return Err(PermissionsError::Empty);
+        }
+        if classes.len() > CLASSES_MAX {
+            return Err(PermissionsError::TooMany { count: classes.len() });
+        }
+        let fits = |name: &str| (1..=CLASS_NAME_BYTES_MAX).contains(&name.len());
+        match classes.iter().find(|name| !fits(name) || name.contains(char::is_control)) {
+            Some(name) => Err(PermissionsError::Name { name: name.clone() }),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the operator's role.
+    #[must_use]
+    pub fn right(&self) -> OperatorRole {
+        self.right
+    }
+
+    /// Returns the job classes that the role is limited to, or `None` if it covers all.
+    #[must_use]
+    pub fn classes(&self) -> Option<&BTreeSet<String>> {
+        self.classes.as_ref()
+    }
+
+    /// Returns whether these permissions allow running work of the job class `class`.
+    #[must_use]
+    pub fn may_run(&self, class: &str) -> bool {
+        self.right >= OperatorRole::Run && self.classes.as_ref().is_none_or(|classes| classes.contains(class))
+    }
+}
+
+impl fmt::Display for Permissions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.right.fmt(f)?;
+        for (at, class) in self.classes.iter().flatten().enumerate() {
+            write!(f, "{}{class}", if at == 0 { " " } else { "," })?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn class_list_requires_run_role_and_is_validated() {
+        let permissions = Permissions::for_classes(OperatorRole::Run, ["process", "driver.files"]).unwrap();
+        assert!(permissions.may_run("process") && !permissions.may_run("docker"));
+        assert_eq!(permissions.to_string(), "run driver.files,process");
+        assert!(
+            Permissions::new(OperatorRole::Run).may_run("any")
+                && !Permissions::new(OperatorRole::Read).may_run("any")
+        );
+        let none: [&str; 0] = [];
+        assert_eq!(Permissions::for_classes(OperatorRole::Run, none), Err(PermissionsError::Empty));
+        assert_eq!(
+            Permissions::for_classes(OperatorRole::Read, ["a"]),
+            Err(PermissionsError::NotOfClasses(OperatorRole::Read))
+        );
+        let many = (0..17).map(|number| number.to_string());
+        assert_eq!(
+            Permissions::for_classes(OperatorRole::Run, many),
+            Err(PermissionsError::TooMany { count: 17 })
+        );
+        for name in ["", "a\nb", &"x".repeat(65)] {
+            assert_eq!(
+                Permissions::for_classes(OperatorRole::Run, [name]),
+                Err(PermissionsError::Name { name: name.into() })
+            );
+        }
+    }
+
+    #[test]
+    fn roles_round_trip_as_text_and_are_ordered() {
+        for role in OperatorRole::ALL {
+            assert_eq!(role.to_string().parse(), Ok(role));
+        }
+        assert!("write".parse::<OperatorRole>().is_err());
+        assert!(OperatorRole::Read < OperatorRole::Run && OperatorRole::Run < OperatorRole::Admin);
+    }
+}

@@ -1,0 +1,340 @@
+//! Drives the repair coordinator for this control node's share of the sets: polls the workers, and runs the
+//! steps that the core plans.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use phalanx_base::NodeId;
+use phalanx_data::wire::CopyError;
+use phalanx_data::{DataWorker, Keeper, KnownSet, NoAnswer, SetName, Step};
+use phalanx_jobs::Nodes;
+use phalanx_membership::ClusterView;
+use phalanx_placement::Metrics;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::context::{DataContext, Report, is_replica_class, record, reports};
+use super::steps::{Action, Outcome, RepairStep, ReplicaSetChanges};
+use crate::runtime::timer::until;
+use crate::shared::cluster::Ownership;
+use crate::shared::labels::with_assigned_labels;
+use crate::shared::sync_state::SyncState;
+
+/// The interval between polls of the workers while no repair is needed. In large clusters it grows with the
+/// number of storage workers.
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
+const POLL_INTERVAL_PER_WORKER: Duration = Duration::from_millis(5);
+
+/// The delay between a change and the next poll of the workers.
+const POLL_AFTER_CHANGE: Duration = Duration::from_millis(500);
+
+/// The maximum number of repair steps in flight, in total and per worker. Workers also have to serve clients.
+const STEPS_MAX: usize = 32;
+const STEPS_PER_WORKER_MAX: usize = 4;
+
+/// The result of one of the repair driver's asynchronous operations.
+enum Completion {
+    Polled(Nodes, BTreeMap<NodeId, Report>),
+    Placed(SetName),
+    StepFinished(Box<RepairStep>, Result<Outcome, NoAnswer>),
+}
+
+/// The task that monitors and repairs the sets assigned to this control node.
+pub(crate) struct RepairDriver {
+    context: Arc<DataContext>,
+    ownership: watch::Receiver<Ownership>,
+    view: watch::Receiver<Arc<ClusterView>>,
+    changes: watch::Receiver<u64>,
+    sync_state: watch::Receiver<SyncState>,
+    core: Keeper,
+    assigned: BTreeSet<SetName>,
+    /// Sets whose new replica sets are being published.
+    placing: BTreeSet<SetName>,
+    /// Sets that were logged as merged with a removed set of the same name.
+    merged: BTreeSet<SetName>,
+    waiting: VecDeque<RepairStep>,
+    in_flight: Vec<RepairStep>,
+    work: FuturesUnordered<BoxFuture<'static, Completion>>,
+    poll_at: Option<Instant>,
+    is_polling: bool,
+    /// Whether replicas have changed since the last poll, so that further steps may be possible.
+    has_changed: bool,
+}
+
+impl RepairDriver {
+    pub(crate) fn new(
+        context: Arc<DataContext>,
+        ownership: watch::Receiver<Ownership>,
+        view: watch::Receiver<Arc<ClusterView>>,
+    ) -> Self {
+        Self {
+            changes: context.catalog.changes(),
+            sync_state: context.metadata.sync_state(),
+            context,
+            ownership,
+            view,
+            core: Keeper::default(),
+            assigned: BTreeSet::new(),
+            placing: BTreeSet::new(),
+            merged: BTreeSet::new(),
+            waiting: VecDeque::new(),
+            in_flight: Vec::new(),
+            work: FuturesUnordered::new(),
+            poll_at: Some(Instant::now()),
+            is_polling: false,
+            has_changed: false,
+        }
+    }
+
+    /// Runs until the node stops.
+    pub(crate) async fn run(mut self) {
+        while self.turn().await {}
+    }
+
+    async fn turn(&mut self) -> bool {
+        tokio::select! {
+            biased;
+            Some(done) = self.work.next() => self.handle(done),
+            changed = self.changes.changed() => match changed {
+                Ok(()) => self.poll_soon(),
+                Err(_) => return false,
+            },
+            // The node is assigned no sets until its metadata is in sync.
+            changed = self.sync_state.changed() => match changed {
+                Ok(()) => self.poll_soon(),
+                Err(_) => return false,
+            },
+            changed = self.ownership.changed() => match changed {
+                Ok(()) => self.poll_soon(),
+                Err(_) => return false,
+            },
+            () = until(self.poll_at) => {
+                self.poll_at = None;
+                self.poll_workers();
+            }
+        }
+        self.start_queued_steps();
+        true
+    }
+
+    fn poll_soon(&mut self) {
+        let soon = Instant::now() + POLL_AFTER_CHANGE;
+        self.poll_at = Some(self.poll_at.map_or(soon, |at| at.min(soon)));
+    }
+
+    /// Returns the sets assigned to this node. There are none while it lacks a majority or has not synced its
+    /// metadata.
+    fn assigned_sets(&self) -> BTreeSet<SetName> {
+        let serves = self.view.borrow().majority && self.context.metadata.sync_state().borrow().has_synced;
+        let (ownership, me) = (self.ownership.borrow(), &self.view.borrow().local.node);
+        let is_mine = |name: &SetName| serves && ownership.acting_owner(&ring_key(name)).as_ref() == Some(me);
+        self.context.catalog.list().into_iter().map(|(name, _)| name).filter(is_mine).collect()
+    }
+
+    /// Starts listing the cluster's workers, and querying those that store data for their replicas.
+    fn poll_workers(&mut self) {
+        let assigned = self.assigned_sets();
+        for released in self.assigned.difference(&assigned) {
+            self.core.handle_let_go(released);
+        }
+        self.assigned = assigned;
+        if self.assigned.is_empty() {
+            self.context.stats.update(BTreeMap::new());
+        }
+        if self.is_polling || self.assigned.is_empty() {
+            // A change of the assigned sets triggers an earlier poll.
+            self.poll_at = (!self.is_polling).then(|| Instant::now() + POLL_INTERVAL);
+            return;
+        }
+        self.is_polling = true;
+        let context = self.context.clone();
+        self.work.push(Box::pin(async move {
+            let nodes = with_assigned_labels(&context.metadata, context.service.nodes().await).await;
+            let with_data = nodes.nodes.iter().filter(|node| node.classes.iter().any(is_replica_class));
+            let reports = reports(context.as_ref(), with_data.map(|node| node.node.clone()).collect()).await;
+            Completion::Polled(nodes, reports)
+        }));
+    }
+
+    fn handle(&mut self, done: Completion) {
+        match done {
+            Completion::Polled(nodes, reports) => {
+                self.is_polling = false;
+                self.handle_poll(nodes, reports);
+            }
+            Completion::Placed(set) => {
+                self.placing.remove(&set);
+                self.poll_soon();
+            }
+            Completion::StepFinished(work, outcome) => {
+                self.in_flight.retain(|other| *other != *work);
+                self.handle_step_result(&work, outcome);
+            }
+        }
+    }
+
+    fn handle_step_result(&mut self, work: &RepairStep, outcome: Result<Outcome, NoAnswer>) {
+        let RepairStep { shard, orders, worker, action } = work;
+        match outcome {
+            Ok(Outcome::Received(from, transferred)) => {
+                // A former replica with nothing left to transfer is released next.
+                self.has_changed |= transferred.entries > 0 || !orders.places.present.contains(&from);
+                self.core.handle_given(shard, &from, worker, transferred.number, transferred.entries);
+                self.context.stats.add_repaired(transferred.entries);
+            }
+            Ok(Outcome::Repaired(entries)) => {
+                self.has_changed |= entries > 0;
+                if let Action::Fill(sources) = action {
+                    self.has_changed = true;
+                    // A former replica takes no writes, so it has nothing left for the replica that it has
+                    // just filled.
+                    for former in sources.iter().filter(|source| orders.places.former.contains(*source)) {
+                        self.core.handle_given(shard, former, worker, orders.places.number, 0);
+                    }
+                }
+                self.context.stats.add_repaired(entries);
+            }
+            Ok(Outcome::Released) => {
+                self.has_changed = true;
+                self.core.handle_released(shard, worker, orders.places.number);
+            }
+            Ok(Outcome::Notified(replica_set)) => {
+                self.has_changed |= replica_set.number > orders.places.number;
+                self.core.handle_told(shard, worker, replica_set);
+            }
+            Ok(Outcome::Damaged) => self.has_changed = true,
+            Ok(Outcome::Unchanged) => {}
+            Err(NoAnswer::Copy(CopyError::Corrupt)) => tracing::warn!(
+                shard = %shard,
+                %worker,
+                "cannot repair some objects, because no replica supplied intact bytes; write or remove them again"
+            ),
+            Err(error) => tracing::debug!(shard = %shard, %worker, ?action, %error, "a repair step failed"),
+        }
+    }
+
+    fn handle_poll(&mut self, nodes: Nodes, reports: BTreeMap<NodeId, Report>) {
+        let workers = u32::try_from(reports.len()).unwrap_or(u32::MAX);
+        self.poll_at = Some(Instant::now() + POLL_INTERVAL.max(POLL_INTERVAL_PER_WORKER * workers));
+        // The workers of an unreachable control node will soon fail over, so they must not count as lost.
+        let is_complete = {
+            let view = self.view.borrow();
+            !nodes.silent.iter().any(|control| view.is_alive(control))
+        };
+        if !is_complete {
+            return self.poll_soon();
+        }
+        let now = Instant::now().into_std();
+        let with_reports = nodes.nodes.into_iter().filter(|node| reports.contains_key(&node.node));
+        self.core.handle_workers(with_reports.map(|node| DataWorker {
+            metrics: Metrics::from(&node.usage),
+            node: node.node,
+            labels: node.labels,
+            status: node.status,
+        }));
+        record(&mut self.core, reports);
+        self.waiting.clear();
+        let may_replace = self.context.service.may_replace();
+        let mut seen = BTreeMap::new();
+        for set in self.assigned.clone() {
+            let Some(known) = self.context.catalog.set(&set) else { continue };
+            if self.core.has_unrecorded_removal(&set, &known.policy) && self.merged.insert(set.clone()) {
+                tracing::warn!(
+                    %set,
+                    "a worker knows of a removal of this set that this control node has no record of; \
+                     the set may mix objects from before and after that removal"
+                );
+            }
+            let seed = self.context.entropy.bits64();
+            let set_state = (&set, &known.policy, known.parts.as_slice());
+            let steps = match self.placing.contains(&set) {
+                true => Vec::new(),
+                false => self.core.steps(now, set_state, may_replace, seed),
+            };
+            if !known.policy.is_removed {
+                seen.insert(set.clone(), self.core.tally(now, set_state, may_replace));
+            }
+            self.plan(set, &known, steps);
+        }
+        self.context.stats.update(seen);
+    }
+
+    /// Queues the repair steps of a set, and starts publishing its new replica sets.
+    fn plan(&mut self, set: SetName, known: &KnownSet, steps: Vec<Step>) {
+        let mut changes = ReplicaSetChanges::default();
+        for step in steps {
+            let (shard, worker, action) = match step {
+                Step::Place(shard, replica_set) => {
+                    changes.replica_sets.insert(shard.part, replica_set);
+                    continue;
+                }
+                Step::Mark { of: shard, worker, filled } => {
+                    changes.marks.entry((worker, filled)).or_default().push(shard.part);
+                    continue;
+                }
+                Step::Give { of: shard, from, to } => (shard, to, Action::Receive(from)),
+                Step::Fill { of: shard, from, to } => (shard, to, Action::Fill(from)),
+                Step::Heal { of: shard, from, to } => (shard, to, Action::Heal(from)),
+                Step::Tell { of: shard, worker } => (shard, worker, Action::Notify),
+                Step::Release { of: shard, worker } => (shard, worker, Action::Release),
+                // Ignore steps that a newer version of the core may add.
+                _ => continue,
+            };
+            let orders = known.orders(shard.part);
+            self.waiting.push_back(RepairStep { shard, orders, worker, action });
+        }
+        if !changes.replica_sets.is_empty() {
+            let context = self.context.clone();
+            self.placing.insert(set.clone());
+            self.work.push(Box::pin(async move {
+                if let Err(error) = changes.publish(&context, &set).await {
+                    tracing::warn!(%set, %error, "cannot persist the replica sets");
+                }
+                Completion::Placed(set)
+            }));
+        }
+    }
+
+    /// Starts queued steps, within the concurrency limits. Once all have finished, schedules a poll if they
+    /// changed any replica.
+    fn start_queued_steps(&mut self) {
+        let mut deferred = VecDeque::new();
+        while let Some(work) = self.waiting.pop_front() {
+            if self.in_flight.iter().any(|other| work.duplicates(other)) {
+                continue;
+            }
+            let steps_of = |worker: &NodeId| {
+                self.in_flight.iter().filter(|other| other.workers().any(|it| it == worker)).count()
+            };
+            let is_busy = work.workers().any(|worker| steps_of(worker) >= STEPS_PER_WORKER_MAX);
+            if is_busy || self.in_flight.len() >= STEPS_MAX {
+                deferred.push_back(work);
+                continue;
+            }
+            self.in_flight.push(work.clone());
+            let context = self.context.clone();
+            self.work.push(Box::pin(async move {
+                let outcome = work.run(context).await;
+                Completion::StepFinished(Box::new(work), outcome)
+            }));
+        }
+        self.waiting = deferred;
+        if self.waiting.is_empty() && self.in_flight.is_empty() && std::mem::take(&mut self.has_changed) {
+            self.poll_soon();
+        }
+    }
+}
+
+/// Hashes a set's name to a node ID on the ring, so that the set gets a repair coordinator and standbys just
+/// as a worker gets an owner.
+fn ring_key(set: &SetName) -> NodeId {
+    let mut hasher = blake3::Hasher::new();
+    hasher.update(b"data ").update(set.as_str().as_bytes());
+    let mut bits = [0; 16];
+    bits.copy_from_slice(&hasher.finalize().as_bytes()[..16]);
+    NodeId::from_bits(u128::from_le_bytes(bits))
+}

@@ -1,0 +1,193 @@
+//! Runs the repair coordinator's steps on the workers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use phalanx_base::NodeId;
+use phalanx_data::maintenance::{self, Reply, Request};
+use phalanx_data::wire::{CopyAnswer, CopyError, CopyQuestion};
+use phalanx_data::{
+    Cluster, Comparison, Given, NoAnswer, Orders, Part, PartOf, Places, Released, SetName, ask, is_filling,
+};
+
+use super::context::DataContext;
+use crate::shared::metadata::SetError;
+
+/// A repair step for one replica, with the replica set and policy under which it was planned.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct RepairStep {
+    pub(super) shard: PartOf,
+    pub(super) orders: Orders,
+    /// The worker whose replica changes.
+    pub(super) worker: NodeId,
+    pub(super) action: Action,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Action {
+    /// Copy the missing entries from this worker.
+    Receive(NodeId),
+    /// Copy the missing entries from all these workers, and mark the replica as in sync.
+    Fill(Vec<NodeId>),
+    /// Replace the quarantined objects, trying this worker first.
+    Heal(NodeId),
+    /// Send the current replica set and policy, and learn the replica set that the worker knows.
+    Notify,
+    /// Verify the present replicas, and then delete this one.
+    Release,
+}
+
+/// The result of a step that succeeded.
+pub(super) enum Outcome {
+    Received(NodeId, Given),
+    /// The replica was filled or healed with this many entries.
+    Repaired(u64),
+    Released,
+    /// The worker responded with the replica set that it knows.
+    Notified(Places),
+    /// Verification found damage, so the former replica stays.
+    Damaged,
+    Unchanged,
+}
+
+impl RepairStep {
+    /// Returns the workers that carry most of the step's load.
+    pub(super) fn workers(&self) -> impl Iterator<Item = &NodeId> {
+        let source = match &self.action {
+            Action::Receive(from) | Action::Heal(from) => Some(from),
+            Action::Fill(from) => from.first(),
+            Action::Notify | Action::Release => None,
+        };
+        std::iter::once(&self.worker).chain(source)
+    }
+
+    /// Whether two steps must not run at once. A second fill would invalidate the token of the first.
+    pub(super) fn duplicates(&self, other: &Self) -> bool {
+        let are_fills = matches!((&self.action, &other.action), (Action::Fill(_), Action::Fill(_)));
+        self.shard == other.shard && self.worker == other.worker && (are_fills || self.action == other.action)
+    }
+
+    pub(super) async fn run(&self, context: Arc<DataContext>) -> Result<Outcome, NoAnswer> {
+        match &self.action {
+            Action::Receive(from) => {
+                Ok(Outcome::Received(from.clone(), self.comparison(&context, from).run().await?))
+            }
+            Action::Fill(from) => self.fill(&context, from).await,
+            Action::Heal(from) => {
+                Ok(Outcome::Repaired(self.comparison(&context, from).heal().await?.entries))
+            }
+            Action::Notify => {
+                // A request for the checksums of an empty range only delivers the replica set and policy.
+                let (shard, orders) = (self.shard.clone(), self.orders.clone());
+                let request = CopyQuestion::Sums { of: shard, orders, minutes: (0, 0), step: 1 };
+                match ask(context.as_ref(), &self.worker, request).await? {
+                    CopyAnswer::Sums(_, known) => Ok(Outcome::Notified(known.places)),
+                    _ => Err(NoAnswer::Unexpected),
+                }
+            }
+            Action::Release => self.release(context.as_ref()).await,
+        }
+    }
+
+    fn comparison(&self, context: &Arc<DataContext>, from: &NodeId) -> Comparison {
+        Comparison::new(
+            context.clone(),
+            self.shard.clone(),
+            self.orders.clone(),
+            (from.clone(), self.worker.clone()),
+        )
+    }
+
+    /// Fills the replica from `sources`, and marks it as in sync. A token ties the mark to the store that
+    /// received the entries: a worker that restarts meanwhile forgets the token.
+    async fn fill(&self, context: &Arc<DataContext>, sources: &[NodeId]) -> Result<Outcome, NoAnswer> {
+        let (cluster, token) = (context.as_ref(), context.lot());
+        maintenance::request(cluster, &self.worker, Request::BeginFill { of: self.shard.clone(), token })
+            .await?;
+        // Disks may have been emptied since the step was planned, so its conditions are checked again.
+        let has_all_holders = sources.len() + 1 == self.orders.places.readers().count();
+        let mut may_finish = !is_filling(cluster, &self.worker, &self.shard).await?;
+        let (mut entries, mut failure) = (0, None);
+        for source in sources {
+            match self.comparison(context, source).run().await {
+                Ok(transferred) => entries += transferred.entries,
+                Err(error) => failure = Some(error),
+            }
+            if !may_finish && has_all_holders {
+                may_finish = is_filling(cluster, source, &self.shard).await == Ok(false);
+            }
+        }
+        if failure.is_some() || !may_finish {
+            return Err(failure.unwrap_or(NoAnswer::Copy(CopyError::Interrupted)));
+        }
+        match maintenance::request(cluster, &self.worker, Request::EndFill { of: self.shard.clone(), token })
+            .await?
+        {
+            Some(Reply::Filled(true)) => Ok(Outcome::Repaired(entries)),
+            _ => Err(NoAnswer::Copy(CopyError::Interrupted)),
+        }
+    }
+
+    async fn release(&self, cluster: &dyn Cluster) -> Result<Outcome, NoAnswer> {
+        let present = self.orders.places.present.iter();
+        for verified in
+            join_all(present.map(|worker| maintenance::verify(cluster, worker, &self.shard))).await
+        {
+            // A worker of an earlier version cannot verify. Waiting for it would block drains during an upgrade.
+            if verified?.is_some_and(|verified| verified.damaged > 0) {
+                return Ok(Outcome::Damaged);
+            }
+        }
+        let request = CopyQuestion::Release { of: self.shard.clone(), number: self.orders.places.number };
+        match ask(cluster, &self.worker, request).await? {
+            CopyAnswer::Released(Released::Gone) => Ok(Outcome::Released),
+            CopyAnswer::Released(_) => Ok(Outcome::Unchanged),
+            _ => Err(NoAnswer::Unexpected),
+        }
+    }
+}
+
+/// Pending changes to the replica sets of one set.
+#[derive(Default)]
+pub(super) struct ReplicaSetChanges {
+    pub(super) replica_sets: BTreeMap<Part, Places>,
+    /// The shards that each worker must first mark as filled (`true`) or filling.
+    pub(super) marks: BTreeMap<(NodeId, bool), Vec<Part>>,
+}
+
+impl ReplicaSetChanges {
+    /// Sends the marks, and then persists the replica sets. Returns the shards that were changed.
+    ///
+    /// A shard that needs a filled replica and got none keeps its replica set, because nothing could ever fill the new one.
+    pub(super) async fn publish(self, context: &DataContext, set: &SetName) -> Result<Vec<Part>, SetError> {
+        let marking = self.marks.iter().map(|((worker, filled), shards)| async move {
+            let request = Request::Mark { set: set.clone(), parts: shards.clone(), filled: *filled };
+            (*filled, shards, maintenance::request(context, worker, request).await.is_ok())
+        });
+        let (mut required, mut marked) = (BTreeSet::<Part>::new(), BTreeSet::<Part>::new());
+        for (_, shards, is_done) in join_all(marking).await.into_iter().filter(|(filled, ..)| *filled) {
+            required.extend(shards);
+            marked.extend(shards.iter().filter(|_| is_done));
+        }
+        let Some(known) = context.catalog.set(set) else { return Ok(Vec::new()) };
+        let mut all: Vec<Places> = known.parts.iter().map(|orders| orders.places.clone()).collect();
+        let mut changed = Vec::new();
+        for (shard, replica_set) in self.replica_sets {
+            let current = &mut all[usize::from(shard.number())];
+            if replica_set.number > current.number && (marked.contains(&shard) || !required.contains(&shard))
+            {
+                *current = replica_set;
+                changed.push(shard);
+            }
+        }
+        if !changed.is_empty() {
+            context.write_replica_sets(set, &all).await?;
+            if !marked.is_empty() {
+                // After a crash, shards without a stored replica set would count as new and empty. A failed write is retried.
+                context.metadata.store().await;
+            }
+        }
+        Ok(changed)
+    }
+}

@@ -1,0 +1,384 @@
+//! Drives the job supervisor for this control node's share of the jobs. Feeds the core with job metadata and
+//! the state of the workers. `actions` runs what the core decides.
+
+mod actions;
+mod followers;
+mod locality;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use phalanx_base::{Boot, Generation, NodeId};
+use phalanx_jobs::wire::TaskId;
+use phalanx_jobs::{ControlService, Nodes};
+use phalanx_membership::ClusterView;
+use phalanx_supervision::{End, InstanceName, JobError, JobName, Listing, Supervisor, Tag};
+use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
+
+use super::SupervisorContext;
+use super::records::{self, Snapshot, StoredJob};
+use super::task_calls::{self, NotStarted};
+use super::workers::Workers;
+use crate::data::{DataSets, ObjectLocation};
+use crate::event::event_log::EventLog;
+use crate::runtime::timer::until;
+use crate::shared::certificates::CertificateRegistry;
+use crate::shared::cluster::Ownership;
+use crate::shared::labels::with_assigned_labels;
+use crate::shared::metadata::MetadataHandle;
+use crate::shared::sync_state::SyncState;
+use followers::{CancelOnDrop, Follower};
+use locality::Objects;
+
+/// The interval between listings of the cluster's workers while there are jobs to supervise: one second in a
+/// small cluster, and two with 10,000 workers. At that size, listing is most of the cost of supervision.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL_PER_WORKER: Duration = Duration::from_micros(200);
+
+/// How long metadata changes are batched before they are read. A rolling update writes many at once.
+const READ_DELAY: Duration = Duration::from_millis(50);
+
+/// A gap this long between turns of the loop means that the node may have stalled. Other nodes can declare it
+/// dead after five seconds and take over its jobs.
+const STALL_THRESHOLD: Duration = Duration::from_secs(4);
+
+/// The result of one of the supervisor driver's asynchronous operations.
+enum Completion {
+    /// The metadata after catching up with what other nodes wrote during a stall.
+    CaughtUp(Snapshot),
+    Read(Authority, Snapshot),
+    Polled(Nodes, Vec<ObjectLocation>),
+    Recorded(JobName, InstanceName, u64),
+    Started(Tag, NodeId, Generation, Result<TaskId, NotStarted>),
+    Ended(Tag, NodeId, End),
+    Listed(NodeId, u64, Option<Listing>),
+    /// The result of a health query: `None` if the task has no health check or its worker did not respond.
+    Health(Tag, NodeId, Option<bool>),
+    Nothing,
+}
+
+/// Whether this node may supervise the jobs that the ring assigns to it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Authority {
+    /// The node lacks a majority and supervises no jobs. The majority side takes them over.
+    Minority,
+    /// The node is syncing its metadata and takes on no new jobs, because it could repeat starts that other
+    /// nodes have made.
+    Syncing,
+    Serving,
+}
+
+/// The task that supervises the jobs assigned to this control node.
+pub(crate) struct SupervisorDriver {
+    core: Supervisor,
+    me: Boot,
+    metadata: MetadataHandle,
+    service: ControlService,
+    data: DataSets,
+    objects: Objects,
+    certificates: Arc<CertificateRegistry>,
+    ownership: watch::Receiver<Ownership>,
+    view: watch::Receiver<Arc<ClusterView>>,
+    changes: watch::Receiver<u64>,
+    sync_state: watch::Receiver<SyncState>,
+    forgotten: mpsc::Receiver<NodeId>,
+    log: EventLog,
+    workers: Workers,
+    assigned: BTreeSet<JobName>,
+    followed: BTreeMap<(Tag, NodeId), Follower>,
+    job_record_writes: BTreeMap<JobName, CancelOnDrop>,
+    work: FuturesUnordered<BoxFuture<'static, Completion>>,
+    read_at: Option<Instant>,
+    poll_at: Option<Instant>,
+    /// When the driver's loop last ran, for detecting stalls.
+    acted_at: Instant,
+    /// The number of possible stalls after which the node has not yet caught up with the metadata. It takes
+    /// no action until this is 0.
+    pending_stalls: usize,
+}
+
+impl SupervisorDriver {
+    pub(super) fn new(
+        metadata: MetadataHandle,
+        context: SupervisorContext,
+        certificates: Arc<CertificateRegistry>,
+        forgotten: mpsc::Receiver<NodeId>,
+    ) -> Self {
+        let SupervisorContext { service, ownership, view, log, entropy, data } = context;
+        let me = view.borrow().local.clone();
+        Self {
+            core: Supervisor::new(Instant::now().into_std(), entropy.bits64()),
+            me,
+            changes: metadata.changes(),
+            sync_state: metadata.sync_state(),
+            metadata,
+            service,
+            data,
+            objects: Objects::default(),
+            certificates,
+            ownership,
+            view,
+            forgotten,
+            log,
+            workers: Workers::default(),
+            assigned: BTreeSet::new(),
+            followed: BTreeMap::new(),
+            job_record_writes: BTreeMap::new(),
+            work: FuturesUnordered::new(),
+            read_at: Some(Instant::now()),
+            poll_at: None,
+            acted_at: Instant::now(),
+            pending_stalls: 0,
+        }
+    }
+
+    /// Runs until the node stops.
+    pub(crate) async fn run(mut self) {
+        while self.turn().await {}
+    }
+
+    async fn turn(&mut self) -> bool {
+        let core = self.core.poll_timeout().filter(|_| self.pending_stalls == 0).map(Instant::from_std);
+        let timeout = [core, self.read_at, self.poll_at].into_iter().flatten().min();
+        let mut read_soon = false;
+        tokio::select! {
+            biased;
+            Some(done) = self.work.next() => {
+                self.handle(done);
+                self.emit_events();
+                // Handle all ready completions first, so that the core evaluates their jobs only once.
+                while let Some(Some(done)) = self.work.next().now_or_never() {
+                    self.handle(done);
+                    self.emit_events();
+                }
+            }
+            Some(node) = self.forgotten.recv() => self.core.handle_node_removed(now(), &node),
+            changed = self.changes.changed() => match changed {
+                Ok(()) => read_soon = true,
+                Err(_) => return false,
+            },
+            changed = self.ownership.changed() => match changed {
+                Ok(()) => read_soon = true,
+                Err(_) => return false,
+            },
+            changed = self.sync_state.changed() => match changed {
+                // Read at once: jobs are waiting for the sync, and its state changes rarely.
+                Ok(()) => self.read_at = Some(Instant::now()),
+                Err(_) => return false,
+            },
+            changed = self.view.changed() => match changed {
+                Ok(()) => read_soon = true,
+                Err(_) => return false,
+            },
+            () = until(timeout) => self.handle_time(),
+        }
+        if read_soon {
+            self.read_at.get_or_insert(Instant::now() + READ_DELAY);
+        }
+        self.check_for_stall();
+        if self.pending_stalls == 0 {
+            self.act();
+        }
+        true
+    }
+
+    /// Detects a possible stall, and if there was one, starts catching up with the metadata before any
+    /// further action.
+    fn check_for_stall(&mut self) {
+        let now = Instant::now();
+        let elapsed = now.saturating_duration_since(std::mem::replace(&mut self.acted_at, now));
+        if elapsed < STALL_THRESHOLD {
+            return;
+        }
+        self.pending_stalls += 1;
+        let metadata = self.metadata.clone();
+        self.work.push(Box::pin(async move {
+            metadata.wait_caught_up().await;
+            Completion::CaughtUp(Snapshot::read(&metadata).await)
+        }));
+    }
+
+    fn handle_time(&mut self) {
+        let now = Instant::now();
+        if self.read_at.is_some_and(|at| at <= now) {
+            self.read_at = None;
+            let (metadata, authority) = (self.metadata.clone(), self.authority());
+            self.work
+                .push(Box::pin(async move { Completion::Read(authority, Snapshot::read(&metadata).await) }));
+        }
+        if self.poll_at.is_some_and(|at| at <= now) {
+            // Set again when the poll completes.
+            self.poll_at = None;
+            let (service, metadata) = (self.service.clone(), self.metadata.clone());
+            let (data, objects) = (self.data.clone(), self.objects_to_find());
+            self.work.push(Box::pin(async move {
+                let near = ObjectLocation::locate_all(&data, objects).await;
+                Completion::Polled(with_assigned_labels(&metadata, service.nodes().await).await, near)
+            }));
+        }
+        self.core.handle_timeout(now.into_std());
+    }
+
+    fn handle(&mut self, done: Completion) {
+        match done {
+            // A snapshot that was read before the sync finished must not count as synced.
+            Completion::Read(then, snapshot) => self.handle_read(then.min(self.authority()), snapshot),
+            Completion::CaughtUp(snapshot) => {
+                self.pending_stalls -= 1;
+                self.handle_read(self.authority(), snapshot);
+            }
+            Completion::Polled(nodes, near) => {
+                let nodes = self.labelled(nodes, near);
+                self.handle_nodes(nodes);
+            }
+            Completion::Recorded(job, instance, revision) => {
+                self.core.handle_recorded(now(), &job, &instance, revision);
+            }
+            Completion::Started(tag, node, generation, answer) => {
+                if let Ok(task) = &answer {
+                    self.follow(tag.clone(), node.clone(), generation, task.clone());
+                }
+                if answer.as_ref().is_err_and(|not_started| not_started.is_full) {
+                    self.core.handle_full_worker(now(), &tag, &node);
+                }
+                let answer = answer.map(|task| task_calls::name_of(&task)).map_err(|error| error.failure);
+                self.core.handle_start_answered(now(), &tag, &node, answer);
+            }
+            Completion::Ended(tag, node, end) => {
+                self.followed.remove(&(tag.clone(), node.clone()));
+                if task_calls::ended_by_worker_stop(&end) {
+                    self.core.handle_node_stopping(now(), &node);
+                }
+                self.core.handle_ended(now(), &tag, &node, end);
+            }
+            Completion::Listed(node, listing, answer) => {
+                for found in answer.iter().flat_map(|answer| &answer.tasks) {
+                    if let (None, Some(task), Some(answer)) =
+                        (&found.end, task_calls::task_of(&found.task), &answer)
+                    {
+                        self.follow(found.tag.clone(), node.clone(), answer.generation, task);
+                    }
+                }
+                self.core.handle_listing(now(), &node, listing, answer);
+            }
+            Completion::Health(tag, node, is_healthy) => {
+                self.core.handle_health(now(), &tag, &node, is_healthy)
+            }
+            Completion::Nothing => {}
+        }
+    }
+
+    fn authority(&self) -> Authority {
+        match (self.view.borrow().majority, self.sync_state.borrow().has_synced) {
+            (false, _) => Authority::Minority,
+            (true, false) => Authority::Syncing,
+            (true, true) => Authority::Serving,
+        }
+    }
+
+    /// Takes on the jobs in `snapshot` that are assigned to this node, and releases the others.
+    fn handle_read(&mut self, authority: Authority, snapshot: Snapshot) {
+        let Snapshot { jobs, mut instances, job_records } = snapshot;
+        let now = now();
+        let ownership = self.ownership.borrow_and_update().clone();
+        let is_mine = |name: &JobName| {
+            let may_have = match authority {
+                Authority::Minority => false,
+                Authority::Syncing => self.assigned.contains(name),
+                Authority::Serving => true,
+            };
+            may_have && is_supervised_by(name, &ownership, &self.me.node)
+        };
+        let assigned: BTreeSet<JobName> = jobs.keys().filter(|name| is_mine(name)).cloned().collect();
+        for released in self.assigned.difference(&assigned) {
+            self.core.handle_release(released);
+            self.job_record_writes.remove(released);
+            self.followed.retain(|(tag, _), _| tag.job != *released);
+        }
+        self.core.handle_may_replace(now, self.may_replace());
+        for (name, stored) in jobs.into_iter().filter(|(name, _)| assigned.contains(name)) {
+            let (spec, is_removed) = match stored {
+                StoredJob::Job(spec) => (spec, false),
+                StoredJob::Removing(spec) => (spec, true),
+            };
+            let records = instances.remove(&name).unwrap_or_default();
+            let rebased = self.core.job(&name).and_then(|job| spec.rebased(job.spec()));
+            let is_new = self.core.job(&name).is_none();
+            let taken = self.core.handle_job(now, spec, records);
+            let job_record = is_new.then(|| job_records.get(&records::job_record_key(&name))).flatten();
+            if let Some(record) = job_record.and_then(|value| records::decode_job_record(value)) {
+                self.core.handle_job_record(now, record);
+            }
+            match taken {
+                // A removal applies whichever version of the job the operator saw.
+                Ok(()) | Err(JobError::Stale { .. }) if is_removed => {
+                    self.core.handle_job_removed(now, &name)
+                }
+                Ok(()) | Err(JobError::Stale { .. }) => {
+                    self.work.extend(rebased.map(|spec| self.write_job(spec)))
+                }
+                Err(error) => {
+                    tracing::debug!(job = %name, %error, "ignoring a job that the supervisor rejected")
+                }
+            }
+        }
+        if self.assigned != assigned {
+            tracing::debug!(jobs = ?assigned, "the jobs assigned to this node changed");
+        }
+        self.assigned = assigned;
+        self.send_stop_graces();
+        if !self.assigned.is_empty() && self.poll_at.is_none() {
+            self.poll_at = Some(Instant::now());
+        }
+    }
+
+    fn may_replace(&self) -> bool {
+        self.service.may_replace() && !self.workers.has_mass_failure()
+    }
+
+    fn handle_nodes(&mut self, mut nodes: Nodes) {
+        // A control node that is down hosts no workers. Its former workers have failed over or are lost.
+        let view = self.view.borrow().clone();
+        nodes.silent.retain(|control| view.is_alive(control));
+        let workers = u32::try_from(nodes.nodes.len()).unwrap_or(u32::MAX);
+        let changes = self.workers.update(Instant::now(), nodes, |control| view.is_alive(control));
+        let now = now();
+        self.core.handle_may_replace(now, self.may_replace());
+        self.core.handle_revoked(now, self.certificates.revoked());
+        for report in changes.connected {
+            self.core.handle_node(now, report);
+        }
+        for node in changes.lost {
+            self.core.handle_node_lost(now, &node);
+        }
+        for node in changes.left {
+            self.core.handle_node_left(now, &node);
+        }
+        let interval = POLL_INTERVAL.max(POLL_INTERVAL_PER_WORKER.saturating_mul(workers));
+        self.poll_at = (!self.assigned.is_empty()).then(|| Instant::now() + interval);
+    }
+}
+
+/// Whether the ring assigns a job to `control`. That node supervises it only while it has a majority and is
+/// in sync.
+pub(crate) fn is_supervised_by(job: &JobName, ownership: &Ownership, control: &NodeId) -> bool {
+    ownership.acting_owner(&ring_key(job)).as_ref() == Some(control)
+}
+
+/// Hashes a job's name to a node ID on the ring, so that the job gets an owner and standbys just as a worker
+/// does.
+fn ring_key(job: &JobName) -> NodeId {
+    let hash = blake3::hash(job.as_str().as_bytes());
+    let mut bits = [0; 16];
+    bits.copy_from_slice(&hash.as_bytes()[..16]);
+    NodeId::from_bits(u128::from_le_bytes(bits))
+}
+
+fn now() -> std::time::Instant {
+    Instant::now().into_std()
+}

@@ -1,0 +1,87 @@
+//! Requests from operators that are connected to another control node. They arrive as calls to this node's
+//! local worker.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use phalanx_jobs::{JobHandler, Nothing, OperatorQuestions, RequestContext};
+use tokio::sync::{mpsc, oneshot};
+
+/// The capacity of the queue of forwarded operator requests.
+pub(crate) const REQUESTS_WAITING_MAX: usize = 64;
+
+/// An operator's request, forwarded by another control node. Dropping it refuses the request.
+pub struct OperatorQuestion {
+    message: Bytes,
+    reply: oneshot::Sender<Bytes>,
+}
+
+impl OperatorQuestion {
+    /// Returns the body of the request.
+    #[must_use]
+    pub fn message(&self) -> &Bytes {
+        &self.message
+    }
+
+    /// Sends the response. It is discarded if the operator is no longer waiting.
+    pub fn answer(self, answer: Bytes) {
+        let _ = self.reply.send(answer);
+    }
+
+    /// Waits until the operator stops waiting for the response. Cancellation safe.
+    pub async fn given_up(&mut self) {
+        self.reply.closed().await;
+    }
+}
+
+/// The handler that passes forwarded operator requests to the application's listener.
+pub(crate) struct OperatorRequestHandler {
+    pub(crate) waiting: mpsc::Sender<OperatorQuestion>,
+    /// Whether the application serves operators.
+    pub(crate) listens: Arc<AtomicBool>,
+}
+
+impl JobHandler<OperatorQuestions> for OperatorRequestHandler {
+    async fn request(&self, cx: RequestContext, message: Bytes) -> Result<Bytes, Nothing> {
+        if !self.listens.load(Ordering::Relaxed) {
+            return cx.refuse().await;
+        }
+        let (reply, answer) = oneshot::channel();
+        // If the queue is full, the request is dropped, which refuses it.
+        let _ = self.waiting.try_send(OperatorQuestion { message, reply });
+        match answer.await {
+            Ok(answer) => Ok(answer),
+            Err(_) => cx.refuse().await,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use phalanx_jobs::Reason;
+    use tokio::time::timeout;
+
+    use super::*;
+    use crate::{ClusterEvent, Config, Control, Secret, SystemEntropy};
+
+    /// The timeout for each step of a test, generous enough for a busy machine.
+    const TIMEOUT: Duration = Duration::from_secs(20);
+
+    /// Otherwise the operator would wait for the request's deadline, and get no reason.
+    #[tokio::test]
+    async fn node_that_serves_no_operators_refuses_their_requests() {
+        let secret = Secret::generate(&SystemEntropy::new());
+        let control = Control::builder("media", &secret).id("c").listen("127.0.0.1:0");
+        let control = control.config(Config::local()).start().await.unwrap();
+        let mut events = control.subscribe_since(0);
+        let hosted = async {
+            while !matches!(events.next().await.unwrap(), ClusterEvent::Worker { hosted: Some(_), .. }) {}
+        };
+        timeout(TIMEOUT, hosted).await.unwrap();
+        let refused = control.worker(control.id()).request::<OperatorQuestions>(Bytes::new()).await;
+        assert_eq!(refused.unwrap_err().reason(), Some(&Reason::NotSupported));
+    }
+}

@@ -1,0 +1,66 @@
+//! Handles a rotation of the cluster's secret on a running control node. Links that were authenticated with a
+//! retired secret are closed gradually, so that their peers reconnect with a current one.
+
+use std::time::Duration;
+
+use phalanx_transport::{CloseReason, Endpoint, Link};
+use tokio::time::sleep;
+
+use crate::event::event_log::EventLog;
+use crate::runtime::notice::{Notice, NoticeRegistry};
+
+/// The close code for a link that was authenticated with a retired secret. The detail text says what to do.
+pub(super) const SECRET_RETIRED: u16 = 5;
+
+/// The delay between batches of closed links, so that one batch of workers can reconnect before the next is
+/// disconnected.
+const BATCH_DELAY: Duration = Duration::from_millis(250);
+
+/// The maximum number of batches, so that any number of links is closed within a minute.
+const BATCHES_MAX: usize = 240;
+
+/// Shows a notice while the node accepts two secrets, and closes the links of retired ones. Runs until the
+/// node stops.
+pub(crate) async fn follow_secrets(endpoint: Endpoint, notices: NoticeRegistry, log: EventLog) {
+    let credential = endpoint.credential();
+    let mut changes = credential.changes();
+    loop {
+        if credential.secrets() > 1 {
+            let since_unix_ms = log.unix_ms();
+            tracing::info!("this node accepts both the current and the previous secret of its cluster");
+            notices.set(Notice::SecretChanges { since_unix_ms });
+        } else {
+            notices.clear(|notice| matches!(notice, Notice::SecretChanges { .. }));
+        }
+        tokio::select! {
+            biased;
+            () = changes.next() => {}
+            () = close_retired_links(&endpoint) => changes.next().await,
+        }
+    }
+}
+
+async fn close_retired_links(endpoint: &Endpoint) {
+    let mut retired = endpoint.links_of_former_secrets();
+    let (count, batch_size) = (retired.len(), retired.len().div_ceil(BATCHES_MAX));
+    if count > 0 {
+        tracing::info!(
+            count,
+            "closing links that were authenticated with a retired secret; their peers will reconnect \
+             with the current one"
+        );
+    }
+    while !retired.is_empty() {
+        let rest = retired.split_off(batch_size.min(retired.len()));
+        retired.iter().for_each(close);
+        retired = rest;
+        sleep(BATCH_DELAY).await;
+    }
+}
+
+fn close(link: &Link) {
+    tracing::debug!(peer = %link.peer().boot, "closing a link whose secret is retired");
+    let detail =
+        "the secret that authenticated this link is retired: reconnect with the current one".to_owned();
+    link.close(CloseReason::Application { code: SECRET_RETIRED, detail });
+}

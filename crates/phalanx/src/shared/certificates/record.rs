@@ -1,0 +1,386 @@
+//! The certificate record of a name, and the validation rules based on it. Nothing here reads a clock.
+
+use phalanx_base::{NodeId, Role};
+use phalanx_transport::{Certificate, CertificateKind};
+use serde::{Deserialize, Serialize};
+
+/// The format version of a stored record. A released format never changes; a new one gets a new number.
+const FORMAT: u8 = 1;
+
+/// How long after its issue a certificate is accepted although the table lists a different one, because its
+/// record may still be replicating.
+const REPLICATION_GRACE_MS: u64 = 60_000;
+
+/// How long a record is kept after the name's last certificate expires, to allow for clock skew.
+const KEPT_MS: u64 = DAY_MS;
+
+const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
+
+/// The age at which a worker's certificate is renewed. It leaves most of the lifetime for long absences,
+/// while ten thousand workers cause only one write per minute.
+const RENEWED_AFTER_MS: u64 = 7 * DAY_MS;
+
+/// How long after expiry a worker's certificate can still be renewed unless it was revoked. Clusters are
+/// sometimes switched off for months.
+pub(super) const RENEWAL_GRACE_MS: u64 = 90 * DAY_MS;
+
+/// The replicated record of the certificates issued to one name.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Record {
+    /// Anything issued to the name before this time is invalid.
+    pub(super) since_unix_ms: u64,
+    /// Whether the name is revoked, which also invalidates anything issued exactly at `since_unix_ms`.
+    pub(super) is_revoked: bool,
+    /// The name's latest certificate.
+    pub(super) certificate: Option<Certificate>,
+    /// The time until which this record is needed.
+    pub(super) until_unix_ms: u64,
+}
+
+/// The reason why a certificate, invitation or token is not valid.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum InvalidReason {
+    #[error("was revoked")]
+    Revoked,
+    #[error("was already used")]
+    Used,
+    #[error("was replaced by a later one")]
+    Replaced,
+    #[error("has expired")]
+    Expired,
+}
+
+impl InvalidReason {
+    /// Returns a message for the certificate's holder that says what to do.
+    pub(crate) fn explain(self, certificate: &Certificate) -> String {
+        let (name, kind, role) = (&certificate.name, kind(certificate), certificate.role);
+        format!(
+            "the {kind} of {name} {self}; ask an operator with the admin role to run `phalanx invite \
+             {role} {name}`"
+        )
+    }
+}
+
+fn kind(certificate: &Certificate) -> &'static str {
+    match certificate.kind {
+        CertificateKind::Invitation => "invitation",
+        _ => "certificate",
+    }
+}
+
+impl Record {
+    /// Creates the record for a name whose invitation was used.
+    pub(super) fn new(certificate: Certificate) -> Self {
+        let grace = renewal_grace_ms(&certificate);
+        let (since_unix_ms, until_unix_ms) =
+            (certificate.issued_unix_ms, certificate.until_unix_ms.saturating_add(grace));
+        Self { since_unix_ms, is_revoked: false, certificate: Some(certificate), until_unix_ms }
+    }
+
+    /// Returns the record after a renewal. The previous certificate stays valid, because the worker may not
+    /// have received the new one.
+    pub(super) fn renewed(&self, certificate: Certificate) -> Self {
+        Self { since_unix_ms: self.since_unix_ms, ..Self::new(certificate) }
+    }
+
+    /// Returns whether `next` renews this record's certificate, meaning that it is for the same key.
+    pub(super) fn is_renewed_by(&self, next: &Certificate) -> bool {
+        let is_same =
+            |former: &Certificate| former.kind == CertificateKind::Passport && former.key == next.key;
+        !self.is_revoked && self.certificate.as_ref().is_some_and(is_same)
+    }
+
+    /// Returns whether a worker that presented this certificate or invitation needs a new certificate.
+    pub(super) fn is_due(&self, presented: &Certificate, now: u64) -> bool {
+        let is_recent = |certificate: &Certificate| {
+            certificate.kind == CertificateKind::Passport
+                && now < certificate.issued_unix_ms.saturating_add(RENEWED_AFTER_MS)
+        };
+        let is_new_invitation =
+            presented.kind == CertificateKind::Invitation && presented.issued_unix_ms > self.since_unix_ms;
+        is_new_invitation || !self.is_revoked && !self.certificate.as_ref().is_some_and(is_recent)
+    }
+
+    /// Returns whether an operator has revoked this certificate or invitation.
+    pub(super) fn revokes(&self, certificate: &Certificate) -> bool {
+        self.is_revoked && certificate.issued_unix_ms <= self.since_unix_ms
+    }
+
+    /// Returns the role of the name's holder, or `None` if the name is revoked.
+    pub(super) fn holder(&self) -> Option<Role> {
+        self.certificate.as_ref().filter(|_| !self.is_revoked).map(|certificate| certificate.role)
+    }
+
+    /// Returns whether this revocation overrides a later record whose writer had not seen it.
+    pub(super) fn overrides(&self, later: &Self) -> bool {
+        self.is_revoked && !later.is_revoked && later.since_unix_ms <= self.since_unix_ms
+    }
+
+    /// Creates the record that revokes everything issued to a name. `life_ms` is the longest lifetime of
+    /// anything issued. A known certificate is revoked even if it was issued by a node whose clock is ahead.
+    pub(super) fn revoked(former: Option<Self>, now: u64, life_ms: u64) -> Self {
+        let (known, certificate) =
+            former.map_or((0, None), |former| (former.since_unix_ms.saturating_add(1), former.certificate));
+        let since_unix_ms = now.max(known);
+        let until_unix_ms = since_unix_ms.saturating_add(life_ms);
+        Self { since_unix_ms, is_revoked: true, certificate, until_unix_ms }
+    }
+
+    /// Returns the earliest valid issue time for the name's next certificate.
+    pub(super) fn next_after(former: Option<&Self>, now: u64) -> u64 {
+        former.map_or(now, |former| now.max(former.since_unix_ms.saturating_add(1)))
+    }
+
+    /// Returns whether everything that the record covers has expired, so that it can be removed.
+    pub(super) fn is_expired(&self, now: u64) -> bool {
+        self.until_unix_ms.saturating_add(KEPT_MS) < now
+    }
+
+    pub(super) fn encode(&self) -> Vec<u8> {
+        postcard::to_extend(self, vec![FORMAT])
+            .expect("a record is made of numbers and strings, which always encode")
+    }
+
+    /// Decodes a record. Returns `None` for a later format, which the caller treats as revoked.
+    pub(super) fn decode(value: &[u8]) -> Option<Self> {
+        match value.split_first() {
+            Some((&FORMAT, rest)) => postcard::from_bytes(rest).ok(),
+            _ => None,
+        }
+    }
+
+    /// Returns the substitute for a record that cannot be decoded. It admits no one.
+    pub(super) fn unreadable() -> Self {
+        Self { since_unix_ms: u64::MAX, is_revoked: true, certificate: None, until_unix_ms: u64::MAX }
+    }
+}
+
+/// Returns how long after its expiry a certificate can still be renewed.
+fn renewal_grace_ms(certificate: &Certificate) -> u64 {
+    match (certificate.kind, certificate.role) {
+        (CertificateKind::Passport, Role::Worker) => RENEWAL_GRACE_MS,
+        _ => 0,
+    }
+}
+
+/// Returns whether something issued to the name at `issued_unix_ms` is revoked. A later certificate also
+/// revokes everything issued before it.
+pub(super) fn has_been_revoked(record: &Record, issued_unix_ms: u64) -> bool {
+    issued_unix_ms < record.since_unix_ms || record.is_revoked && issued_unix_ms == record.since_unix_ms
+}
+
+/// Validates a certificate against its name's record. `now` is `None` if no clock can be trusted, which
+/// disables the time-based checks.
+pub(super) fn validate(
+    record: Option<&Record>,
+    certificate: &Certificate,
+    now: Option<u64>,
+) -> Result<(), InvalidReason> {
+    let is_current = record.is_some_and(|record| {
+        !record.is_revoked
+            && record.certificate.as_ref().is_some_and(|current| current.key == certificate.key)
+    });
+    let is_invitation = certificate.kind == CertificateKind::Invitation;
+    let grace = if is_current { renewal_grace_ms(certificate) } else { 0 };
+    if now.is_some_and(|now| certificate.until_unix_ms.saturating_add(grace) <= now) {
+        return Err(InvalidReason::Expired);
+    }
+    let Some(record) = record else { return Ok(()) };
+    if record.revokes(certificate) {
+        return Err(InvalidReason::Revoked);
+    }
+    if certificate.issued_unix_ms < record.since_unix_ms {
+        return Err(if is_invitation { InvalidReason::Used } else { InvalidReason::Replaced });
+    }
+    // Two control nodes may have accepted the same invitation at once, and only one of the two certificates
+    // stays valid. Or one accepted it while another revoked the name.
+    let is_settled =
+        now.is_some_and(|now| now > certificate.issued_unix_ms.saturating_add(REPLICATION_GRACE_MS));
+    let is_other = !is_invitation && !is_current;
+    if is_other && (is_settled || certificate.issued_unix_ms == record.since_unix_ms) {
+        return Err(InvalidReason::Replaced);
+    }
+    Ok(())
+}
+
+/// Returns why a worker with this name may not use the shared worker key, or `None` if it may. An operator
+/// and a worker can have the same name.
+pub(super) fn shared_key_refused(record: &Record) -> Option<&'static str> {
+    match &record.certificate {
+        Some(certificate) if certificate.role != Role::Worker => None,
+        _ if record.is_revoked => Some("was revoked"),
+        Some(_) => Some("has a certificate, so it cannot use the shared worker key"),
+        None => None,
+    }
+}
+
+/// The certificate status of one operator or worker, for display.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CertificateStatus {
+    /// The name of the operator or worker.
+    pub name: NodeId,
+    /// The name's latest certificate, or `None` if it has never used one.
+    pub passport: Option<Certificate>,
+    /// Whether the name has been revoked.
+    pub is_revoked: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use phalanx_transport::{OperatorRole, Permissions};
+
+    use super::*;
+
+    fn certificate(kind: CertificateKind, key: u8, issued: u64) -> Certificate {
+        let name = NodeId::new("night").unwrap();
+        Certificate::of_operator(kind, name, [key; 32], Permissions::new(OperatorRole::Read))
+            .issued(issued, 1_000_000)
+    }
+
+    #[test]
+    fn invitation_is_single_use_and_revoked_name_can_be_invited_again() {
+        let invitation = certificate(CertificateKind::Invitation, 1, 100);
+        assert_eq!(validate(None, &invitation, Some(100)), Ok(()));
+        assert_eq!(validate(None, &invitation, Some(1_000_000)), Err(InvalidReason::Expired));
+        assert_eq!(
+            validate(None, &invitation, None),
+            Ok(()),
+            "expiry must not be checked without a trusted clock"
+        );
+        let first = certificate(CertificateKind::Passport, 2, Record::next_after(None, 101));
+        let record = Record::new(first.clone());
+        assert_eq!(validate(Some(&record), &invitation, Some(102)), Err(InvalidReason::Used));
+        assert_eq!(validate(Some(&record), &first, Some(900_000)), Ok(()));
+        // The revoking node's clock is behind.
+        let revoked = Record::revoked(Some(record), 50, 1_000);
+        assert_eq!(validate(Some(&revoked), &first, Some(50)), Err(InvalidReason::Revoked));
+        assert_eq!(validate(Some(&revoked), &invitation, Some(50)), Err(InvalidReason::Revoked));
+        let again = certificate(CertificateKind::Invitation, 3, Record::next_after(Some(&revoked), 50));
+        assert_eq!(validate(Some(&revoked), &again, Some(51)), Ok(()));
+        let never = Record::revoked(None, 100, 1_000);
+        assert_eq!(
+            validate(Some(&never), &invitation, Some(101)),
+            Err(InvalidReason::Revoked),
+            "an unused invitation must be revocable"
+        );
+        assert!(never.is_expired(1_101 + KEPT_MS) && !never.is_expired(1_100 + KEPT_MS));
+    }
+
+    #[test]
+    fn only_one_of_two_certificates_for_an_invitation_stays_valid() {
+        let (one, other) =
+            (certificate(CertificateKind::Passport, 1, 100), certificate(CertificateKind::Passport, 2, 101));
+        let won = Record::new(one.clone());
+        assert_eq!(validate(Some(&won), &other, Some(102)), Ok(()), "its record may still be replicating");
+        assert_eq!(
+            validate(Some(&won), &other, Some(102 + REPLICATION_GRACE_MS)),
+            Err(InvalidReason::Replaced)
+        );
+        assert_eq!(validate(Some(&won), &one, Some(102 + REPLICATION_GRACE_MS)), Ok(()));
+        let at_once = certificate(CertificateKind::Passport, 2, 100);
+        assert_eq!(validate(Some(&won), &at_once, Some(102)), Err(InvalidReason::Replaced));
+        assert_eq!(
+            validate(Some(&Record::new(other.clone())), &one, Some(102)),
+            Err(InvalidReason::Replaced)
+        );
+        // While it was being issued, another node with a slow clock revoked the name.
+        let revoked = Record::revoked(None, 50, 1_000);
+        assert_eq!(validate(Some(&revoked), &other, Some(102)), Ok(()));
+        assert_eq!(
+            validate(Some(&revoked), &other, Some(102 + REPLICATION_GRACE_MS)),
+            Err(InvalidReason::Replaced)
+        );
+    }
+
+    fn of_worker(kind: CertificateKind, key: u8, issued: u64) -> Certificate {
+        let name = NodeId::new("camera-7").unwrap();
+        Certificate::of_worker(kind, name, [key; 32]).issued(issued, issued + 90 * DAY_MS)
+    }
+
+    #[test]
+    fn worker_gets_certificate_for_invitation_and_weekly_renewals() {
+        let invitation = of_worker(CertificateKind::Invitation, 1, 100);
+        let claimed = Record::new(invitation.clone());
+        assert!(claimed.is_due(&invitation, 101));
+        let first = of_worker(CertificateKind::Passport, 2, 101);
+        let record = Record::new(first.clone());
+        assert_eq!(validate(Some(&record), &invitation, Some(102)), Err(InvalidReason::Used));
+        assert!(!record.is_due(&first, 101 + RENEWED_AFTER_MS - 1));
+        assert!(record.is_due(&first, 101 + RENEWED_AFTER_MS));
+        // The link on which the worker presented its invitation is still open.
+        assert!(!record.is_due(&invitation, 102) && record.is_due(&invitation, 101 + RENEWED_AFTER_MS));
+        let second = of_worker(CertificateKind::Passport, 2, 101 + RENEWED_AFTER_MS);
+        assert!(record.is_renewed_by(&second));
+        let renewed = record.renewed(second.clone());
+        let now = Some(second.issued_unix_ms + 2 * REPLICATION_GRACE_MS);
+        for certificate in [&first, &second] {
+            assert_eq!(
+                validate(Some(&renewed), certificate, now),
+                Ok(()),
+                "the worker may not have received the renewal"
+            );
+        }
+        let again = of_worker(CertificateKind::Invitation, 3, Record::next_after(Some(&renewed), 0));
+        assert!(renewed.is_due(&again, 102), "a worker that was invited again needs a new certificate");
+    }
+
+    #[test]
+    fn expired_worker_certificate_is_accepted_in_grace_period_unless_revoked() {
+        let certificate = of_worker(CertificateKind::Passport, 2, 0);
+        let (record, end) = (Record::new(certificate.clone()), certificate.until_unix_ms);
+        assert_eq!(validate(Some(&record), &certificate, Some(end + RENEWAL_GRACE_MS - 1)), Ok(()));
+        assert!(!record.is_expired(end + RENEWAL_GRACE_MS), "the record must outlast the grace period");
+        assert_eq!(
+            validate(Some(&record), &certificate, Some(end + RENEWAL_GRACE_MS)),
+            Err(InvalidReason::Expired)
+        );
+        assert_eq!(validate(None, &certificate, Some(end)), Err(InvalidReason::Expired));
+        let revoked = Record::revoked(Some(record), 1, 1);
+        assert_eq!(validate(Some(&revoked), &certificate, Some(end - 1)), Err(InvalidReason::Revoked));
+        assert_eq!(validate(Some(&revoked), &certificate, Some(end)), Err(InvalidReason::Expired));
+        assert!(!revoked.is_due(&certificate, end));
+    }
+
+    #[test]
+    fn concurrent_renewal_does_not_undo_revocation() {
+        let first = of_worker(CertificateKind::Passport, 2, 100);
+        let record = Record::new(first);
+        let renewed = record.renewed(of_worker(CertificateKind::Passport, 2, 500));
+        let revoked = Record::revoked(Some(record), 400, 1_000);
+        assert!(revoked.overrides(&renewed) && !renewed.overrides(&revoked));
+        let invited_again = Record::new(of_worker(CertificateKind::Passport, 3, 401));
+        assert!(!revoked.overrides(&invited_again));
+    }
+
+    #[test]
+    fn shared_key_is_rejected_for_invited_or_revoked_workers() {
+        let of_operator = Record::new(certificate(CertificateKind::Passport, 1, 100));
+        assert_eq!(shared_key_refused(&of_operator), None, "an operator may have the name of a worker");
+        assert!(shared_key_refused(&Record::new(of_worker(CertificateKind::Invitation, 1, 100))).is_some());
+        assert!(shared_key_refused(&Record::revoked(None, 100, 1)).is_some());
+        assert_eq!(shared_key_refused(&Record::revoked(Some(of_operator), 100, 1)), None);
+    }
+
+    #[test]
+    fn token_is_valid_until_name_is_revoked_or_gets_new_certificate() {
+        let revoked = Record::revoked(None, 100, 1_000);
+        let issued = [99, 100, 101].map(|issued| has_been_revoked(&revoked, issued));
+        assert_eq!(issued, [true, true, false]);
+        let later = Record::new(certificate(CertificateKind::Passport, 1, 100));
+        assert_eq!([99, 100].map(|issued| has_been_revoked(&later, issued)), [true, false]);
+    }
+
+    /// Later versions must be able to read stored records.
+    #[test]
+    fn record_format_is_pinned() {
+        let record = Record { since_unix_ms: 300, is_revoked: true, certificate: None, until_unix_ms: 301 };
+        assert_eq!(record.encode(), [1, 0xac, 2, 1, 0, 0xad, 2]);
+        let complete = Record::new(certificate(CertificateKind::Passport, 7, 300));
+        assert_eq!(Record::decode(&complete.encode()), Some(complete));
+        assert_eq!(Record::decode(&[2, 0]), None);
+        let later = Record::unreadable();
+        let certificate = certificate(CertificateKind::Passport, 7, 300);
+        assert_eq!(validate(Some(&later), &certificate, Some(1)), Err(InvalidReason::Revoked));
+    }
+}

@@ -1,0 +1,110 @@
+//! Operators' bearer tokens, for protocols without the certificate handshake, such as HTTP. Control nodes
+//! sign them, and no node stores them.
+
+use std::fmt::Write;
+use std::time::Duration;
+
+use phalanx_base::{NodeId, SEAL_BYTES};
+use phalanx_transport::{CertificateError, Permissions};
+use serde::{Deserialize, Serialize};
+
+use super::record::{InvalidReason, Record, has_been_revoked};
+use super::{CERTIFICATE_LIFETIME, CertificateChangeError, Certificates, until};
+
+/// The prefix of every token, so that people and secret scanners can recognize it. A new format gets a new
+/// number.
+const PREFIX: &str = "phalanx-token-1-";
+
+/// The domain separator that distinguishes tokens from everything else that control nodes sign.
+const LABEL: &[u8] = b"phalanx operator token 1\0";
+
+/// The maximum length of a token, which allows for sixteen class names of maximum length.
+const TOKEN_BYTES_MAX: usize = 3_072;
+
+/// The claims in an operator's bearer token.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct OperatorToken {
+    /// The operator's name.
+    pub name: NodeId,
+    /// The operator's permissions.
+    pub rights: Permissions,
+    /// When the token was issued, in milliseconds since the Unix epoch.
+    pub issued_unix_ms: u64,
+    /// When the token expires, in milliseconds since the Unix epoch.
+    pub until_unix_ms: u64,
+}
+
+impl Certificates {
+    /// The maximum lifetime of a token: 30 days, the same as an operator's certificate.
+    pub const TOKEN_LIFE_MAX: Duration = CERTIFICATE_LIFETIME;
+
+    /// Creates a bearer token for the operator `name`, and returns its text and claims. Keep the text secret.
+    /// [`revoke`](Self::revoke) invalidates the token, as does a later certificate for the same name.
+    ///
+    /// # Errors
+    /// Returns [`CertificateChangeError`] if the token cannot be signed.
+    pub fn make_token(
+        &self,
+        name: &NodeId,
+        permissions: Permissions,
+        life: Duration,
+    ) -> Result<(String, OperatorToken), CertificateChangeError> {
+        let (now, _) = self.registry.time();
+        let issued_unix_ms = Record::next_after(self.registry.record(name.as_str()).as_ref(), now);
+        let until_unix_ms = until(issued_unix_ms, life.min(Self::TOKEN_LIFE_MAX));
+        let token = OperatorToken { name: name.clone(), rights: permissions, issued_unix_ms, until_unix_ms };
+        let mut bytes = postcard::to_stdvec(&token).map_err(|_| CertificateError::Malformed)?;
+        let seal = self.credential.seal(&self.cluster).map_err(CertificateError::from)?;
+        let sealed = seal.seal(&[LABEL, &bytes].concat()).ok_or(CertificateError::NoKey)?;
+        bytes.extend_from_slice(&sealed);
+        let mut text = PREFIX.to_owned();
+        for byte in bytes {
+            write!(text, "{byte:02x}").expect("writing to a string cannot fail");
+        }
+        Ok((text, token))
+    }
+
+    /// Parses a token and verifies that a control node of this cluster signed it. Returns `None` for any
+    /// other text. This takes tens of microseconds, so rate-limit calls for unauthenticated peers. Use
+    /// [`check_token`](Self::check_token) to check for expiry and revocation.
+    #[must_use]
+    pub fn read_token(&self, text: &str) -> Option<OperatorToken> {
+        let bytes = unhex(text.strip_prefix(PREFIX)?)?;
+        let (fields, sealed) = bytes.split_last_chunk::<SEAL_BYTES>()?;
+        let seal = self.credential.seal(&self.cluster).ok()?;
+        if !seal.is_sealed(&[LABEL, fields].concat(), sealed) {
+            return None;
+        }
+        match postcard::take_from_bytes(fields) {
+            Ok((token, [])) => Some(token),
+            _ => None,
+        }
+    }
+
+    /// Checks that a token has not expired or been revoked.
+    ///
+    /// # Errors
+    /// Returns [`CertificateChangeError::Void`] with a message that gives the reason and what to do.
+    pub fn check_token(&self, token: &OperatorToken) -> Result<(), CertificateChangeError> {
+        let ((now, is_certain), record) = (self.registry.time(), self.registry.record(token.name.as_str()));
+        let reason = match record {
+            _ if is_certain && token.until_unix_ms <= now => InvalidReason::Expired,
+            Some(record) if has_been_revoked(&record, token.issued_unix_ms) => InvalidReason::Revoked,
+            _ => return Ok(()),
+        };
+        let message =
+            format!("the token of {} {reason}; create a new one with `phalanx token create`", token.name);
+        Err(CertificateChangeError::Void(message))
+    }
+}
+
+fn unhex(text: &str) -> Option<Vec<u8>> {
+    if text.len() > TOKEN_BYTES_MAX || !text.is_ascii() {
+        return None;
+    }
+    let pairs = text.as_bytes().as_chunks::<2>();
+    let digit = |letter: u8| char::from(letter).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
+    let byte = |pair: &[u8; 2]| Some(digit(pair[0])? << 4 | digit(pair[1])?);
+    pairs.1.is_empty().then(|| pairs.0.iter().map(byte).collect::<Option<_>>())?
+}

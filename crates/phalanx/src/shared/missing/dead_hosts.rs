@@ -1,0 +1,87 @@
+//! Tracks dead control nodes that are still recorded as hosts, so that the other control nodes can report
+//! their workers as missing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use phalanx_base::{Boot, NodeId};
+use tokio::time::Instant;
+
+/// How long a control node must be gone before the workers still recorded on it count as missing. Live
+/// workers find a new host within this time.
+const GRACE: Duration = Duration::from_secs(15);
+
+/// The interval at which a dead host's workers are checked again, because some location records may arrive
+/// late.
+const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The schedule for checking the workers of dead control nodes.
+#[derive(Debug, Default)]
+pub(super) struct DeadHosts {
+    hosts: BTreeMap<Boot, DeadHost>,
+    /// The workers already checked, with their dead hosts. This keeps a worker that an operator has since
+    /// forgotten from being listed again.
+    checked: BTreeMap<NodeId, Boot>,
+}
+
+#[derive(Debug)]
+struct DeadHost {
+    since_unix_ms: u64,
+    check_at: Instant,
+}
+
+impl DeadHosts {
+    /// Updates the set of dead boots that are still recorded as hosting workers. Returns those whose workers
+    /// are due for a check, each with the time it was first seen dead.
+    pub(super) fn update(&mut self, now: Instant, unix_ms: u64, dead: &BTreeSet<Boot>) -> Vec<(Boot, u64)> {
+        self.hosts.retain(|host, _| dead.contains(host));
+        self.checked.retain(|_, host| dead.contains(host));
+        let mut due = Vec::new();
+        for host in dead {
+            let first = DeadHost { since_unix_ms: unix_ms, check_at: now + GRACE };
+            let known = self.hosts.entry(host.clone()).or_insert(first);
+            if known.check_at <= now {
+                known.check_at = now + CHECK_INTERVAL;
+                due.push((host.clone(), known.since_unix_ms));
+            }
+        }
+        due
+    }
+
+    /// Marks a worker of a dead host as checked. Returns whether this is its first check for that host.
+    pub(super) fn is_new(&mut self, worker: &NodeId, host: &Boot) -> bool {
+        self.checked.insert(worker.clone(), host.clone()).as_ref() != Some(host)
+    }
+
+    /// Returns the time of the next check.
+    pub(super) fn check_at(&self) -> Option<Instant> {
+        self.hosts.values().map(|gone| gone.check_at).min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use phalanx_base::Generation;
+
+    use super::*;
+
+    #[test]
+    fn workers_of_dead_host_get_grace_period_and_are_checked_once() {
+        let (start, mut gone) = (Instant::now(), DeadHosts::default());
+        let boot =
+            |generation| Boot { node: "c".parse().unwrap(), generation: Generation::from_u64(generation) };
+        let worker: NodeId = "w".parse().unwrap();
+        let one = BTreeSet::from([boot(1)]);
+        assert!(gone.update(start, 7, &one).is_empty());
+        assert_eq!(gone.check_at(), Some(start + GRACE));
+        assert!(gone.update(start + GRACE / 2, 8, &one).is_empty());
+        assert_eq!(gone.update(start + GRACE, 9, &one), [(boot(1), 7)]);
+        assert!(gone.is_new(&worker, &boot(1)) && !gone.is_new(&worker, &boot(1)));
+        assert!(gone.update(start + GRACE, 9, &one).is_empty());
+        assert_eq!(gone.update(start + GRACE + CHECK_INTERVAL, 9, &one), [(boot(1), 7)]);
+        assert!(!gone.is_new(&worker, &boot(1)), "an operator may have forgotten the worker since");
+        // The host's records disappear, and the worker is then lost again with the host's next boot.
+        assert!(gone.update(start, 9, &BTreeSet::new()).is_empty() && gone.check_at().is_none());
+        assert!(gone.is_new(&worker, &boot(2)));
+    }
+}

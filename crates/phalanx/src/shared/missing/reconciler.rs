@@ -1,0 +1,324 @@
+//! Adds records for missing workers, and removes them when the workers return or the records expire.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use phalanx_base::{Boot, NodeId};
+use phalanx_jobs::{ControlService, Directory};
+use phalanx_membership::ClusterView;
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use super::dead_hosts::DeadHosts;
+use super::queue::WriteQueue;
+use super::snapshot::{Hosted, HostedSnapshot};
+use super::{MissingTable, MissingWorker, key_of};
+use crate::jobs::placed_on;
+use crate::link::links::is_implausible;
+use crate::runtime::environment::WallClock;
+use crate::runtime::store_writer::StoreWriter;
+use crate::runtime::stored;
+use crate::runtime::timer::until;
+use crate::shared::cluster::Ownership;
+use crate::shared::hosted::{HostedChange, HostedChanges};
+use crate::shared::locations::{self, Locations};
+use crate::shared::metadata::MetadataHandle;
+
+/// The delay between two batches of records, which gives other control nodes' writes time to arrive.
+const WRITE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The interval at which expired records are removed.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The delay before the list of hosted workers is persisted; the same as for the cluster metadata.
+const STORE_INTERVAL: Duration = Duration::from_secs(2);
+
+/// How long workers have to reconnect after a full cluster restart, counted from when the cluster serves
+/// again.
+const RECONNECT_GRACE: Duration = Duration::from_secs(10);
+
+/// The interval for polling whether the cluster is serving and this node's metadata has synced.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The node's components that the missing-worker reconciler uses.
+pub(crate) struct MissingContext {
+    pub(crate) metadata: MetadataHandle,
+    pub(crate) service: ControlService,
+    /// Hosting changes, subscribed to before the first link opens.
+    pub(crate) changes: HostedChanges,
+    pub(crate) table: Arc<MissingTable>,
+    pub(crate) locations: Arc<Locations>,
+    pub(crate) ownership: watch::Receiver<Ownership>,
+    pub(crate) view: watch::Receiver<Arc<ClusterView>>,
+    pub(crate) wall_clock: Arc<dyn WallClock>,
+    pub(crate) store_writer: StoreWriter,
+    pub(crate) boot: Boot,
+}
+
+/// The state of the task that maintains the missing-worker table.
+struct Reconciler {
+    context: MissingContext,
+    waiting: WriteQueue,
+    dead_hosts: DeadHosts,
+    hosted: Hosted,
+    returning: Option<Returning>,
+    write_at: Option<Instant>,
+    store_at: Option<Instant>,
+    sweep_at: Instant,
+}
+
+/// The workers that this node hosted before its last stop, kept until it is known whether they have returned.
+struct Returning {
+    workers: HostedSnapshot,
+    /// Whether the cluster is serving, so that the workers can reconnect.
+    is_serving: bool,
+    check_at: Instant,
+}
+
+impl MissingContext {
+    /// Maintains the missing-worker table until the node stops or is about to close its links. `remembered`
+    /// is the value stored under [`stored::HOSTED`].
+    pub(crate) async fn run(self, remembered: Option<Vec<u8>>, closing: CancellationToken) {
+        let remembered = remembered.as_deref().and_then(HostedSnapshot::decode);
+        let now = Instant::now();
+        let reconciler = Reconciler {
+            context: self,
+            waiting: WriteQueue::default(),
+            dead_hosts: DeadHosts::default(),
+            hosted: Hosted::new(),
+            returning: remembered.map(|workers| Returning { workers, is_serving: false, check_at: now }),
+            write_at: None,
+            store_at: None,
+            sweep_at: now + SWEEP_INTERVAL,
+        };
+        reconciler.run(closing).await;
+    }
+}
+
+impl Reconciler {
+    async fn run(mut self, closing: CancellationToken) {
+        let (table, mut view) = (self.context.table.clone(), self.context.view.clone());
+        loop {
+            let returned_by = self.returning.as_ref().map(|returning| returning.check_at);
+            let times = [self.write_at, self.store_at, self.dead_hosts.check_at(), returned_by];
+            let at = times.into_iter().flatten().fold(self.sweep_at, Instant::min);
+            tokio::select! {
+                biased;
+                () = closing.cancelled() => {
+                    // This is the last chance to persist pending changes.
+                    if self.store_at.is_some() {
+                        self.store();
+                    }
+                    return;
+                }
+                changes = self.context.changes.next() => match changes {
+                    Some(changes) => self.handle_hosted_changes(changes).await,
+                    None => return,
+                },
+                written = table.written() => self.remove_returned(written).await,
+                Ok(()) = view.changed() => {}
+                () = until(Some(at)) => {}
+            }
+            let now = Instant::now();
+            self.check_dead_hosts(now).await;
+            if self.is_reconnect_grace_over(now) {
+                self.check_remembered(now).await;
+            }
+            if self.write_at.is_some_and(|at| at <= now) {
+                self.write(now).await;
+            }
+            if self.store_at.is_some_and(|at| at <= now) {
+                self.store();
+            }
+            if self.sweep_at <= now {
+                self.sweep_at = now + SWEEP_INTERVAL;
+                self.sweep().await;
+            }
+        }
+    }
+
+    /// Returns the Unix time that most control nodes agree on, so that a skewed local clock does not expire
+    /// records early.
+    fn unix_ms(&self) -> u64 {
+        let ahead_minutes = self.context.metadata.sync_state().borrow().time_ahead_minutes;
+        self.context.wall_clock.unix_ms().saturating_add_signed(ahead_minutes * 60_000)
+    }
+
+    async fn handle_hosted_changes(&mut self, changes: Vec<HostedChange>) {
+        let (now, mut left) = (Instant::now(), Vec::new());
+        for change in changes {
+            match change {
+                HostedChange::Began(worker) => {
+                    self.hosted.insert(worker.node.clone(), (worker.generation, worker.fence));
+                    self.waiting.remove(&worker.node);
+                    if self.context.table.find(&worker.node).is_some() {
+                        self.remove(&worker.node).await;
+                    }
+                }
+                HostedChange::Ended(worker, generation, fence) => {
+                    self.hosted.remove(&worker);
+                    if let Some(missed) = self.context.service.missed(&worker).await {
+                        self.add(
+                            MissingWorker::from_missed(missed, &self.context.boot.node, self.unix_ms()),
+                            now,
+                        );
+                    } else if !is_implausible(generation, self.unix_ms())
+                        && !self.context.service.is_linked(&worker).await
+                    {
+                        left.push(locations::tombstone(&worker, generation, fence));
+                    }
+                }
+            }
+        }
+        if let Err(error) = self.context.metadata.write_ordered(left).await {
+            tracing::warn!(%error, "cannot remove the locations of workers that left; they may be listed as missing if \
+                 this node fails");
+        }
+        self.store_at.get_or_insert(now + STORE_INTERVAL);
+    }
+
+    fn add(&mut self, worker: MissingWorker, now: Instant) {
+        self.waiting.add(worker);
+        self.write_at.get_or_insert(now);
+    }
+
+    async fn remove(&self, worker: &NodeId) {
+        if let Err(error) = self.context.metadata.remove(key_of(worker)).await {
+            tracing::warn!(%worker, %error, "cannot remove the worker from the list of missing workers");
+        }
+    }
+
+    /// Removes newly written records for workers that have already reconnected to this node.
+    async fn remove_returned(&mut self, written: BTreeSet<NodeId>) {
+        for worker in written.iter().filter(|worker| self.hosted.contains_key(*worker)) {
+            if self.context.service.hosted(worker).await.is_some() {
+                self.remove(worker).await;
+            }
+        }
+    }
+
+    async fn write(&mut self, now: Instant) {
+        for worker in self.waiting.next(self.context.table.full_since()) {
+            // Skip a worker that has reconnected in the meantime: its new host had no record to remove yet.
+            let host = self.context.locations.location(&worker.node);
+            if host.is_some_and(|host| host != worker.owner) || self.hosted.contains_key(&worker.node) {
+                continue;
+            }
+            let written = self.context.metadata.set(key_of(&worker.node), worker.encode()).await;
+            if let Err(error) = written {
+                tracing::warn!(worker = %worker.node, %error, "cannot record a missing worker");
+            }
+        }
+        self.write_at = (!self.waiting.is_empty()).then_some(now + WRITE_INTERVAL);
+    }
+
+    /// Queues the workers of dead control nodes as missing. Queues nothing without a majority, because this
+    /// node is then more likely the one cut off.
+    async fn check_dead_hosts(&mut self, now: Instant) {
+        let view = self.context.view.borrow().clone();
+        let is_alive = |host: &Boot| {
+            let member = view.member(&host.node);
+            member
+                .is_some_and(|member| member.liveness.is_alive() && member.boot.generation <= host.generation)
+        };
+        let hosts = self.context.locations.boots().into_iter().filter(|host| !is_alive(host));
+        let hosts: BTreeSet<Boot> = hosts.collect();
+        let unix_ms = self.unix_ms();
+        let mut lost: BTreeMap<NodeId, MissingWorker> = BTreeMap::new();
+        let due = self.dead_hosts.update(now, unix_ms, &hosts);
+        for (host, since_unix_ms) in due.into_iter().filter(|_| view.majority) {
+            for (worker, generation, fence) in self.context.locations.hosted_by(&host) {
+                // Check this first: the other checks cost more, and every worker is revisited repeatedly.
+                if !self.dead_hosts.is_new(&worker, &host) {
+                    continue;
+                }
+                let acting = self.context.ownership.borrow().acting_owner(&worker);
+                let is_mine = acting.as_ref() == Some(&self.context.boot.node);
+                let is_known = view.member(&worker).is_some() || self.context.table.find(&worker).is_some();
+                if is_mine && !is_known && !self.hosted.contains_key(&worker) {
+                    let named = MissingWorker::named(worker.clone(), since_unix_ms, host.node.clone());
+                    lost.insert(worker, MissingWorker { generation, fence, ..named });
+                }
+            }
+        }
+        if lost.is_empty() {
+            return;
+        }
+        let workers = lost.keys().cloned().collect();
+        let mut placed = placed_on(&self.context.metadata, &workers).await;
+        for (worker, missing) in lost {
+            let running = placed.remove(&worker).unwrap_or_default();
+            self.add(MissingWorker { running, ..missing }, now);
+        }
+    }
+
+    /// Returns whether the workers hosted before the last stop have had enough time to reconnect.
+    fn is_reconnect_grace_over(&mut self, now: Instant) -> bool {
+        let Some(returning) = self.returning.as_mut().filter(|returning| returning.check_at <= now) else {
+            return false;
+        };
+        let me = &self.context.boot.node;
+        let is_serving = self.context.ownership.borrow().acting_owner(me).is_some();
+        if is_serving && !returning.is_serving {
+            (returning.is_serving, returning.check_at) = (true, now + RECONNECT_GRACE);
+            return false;
+        }
+        // Until this node has synced, the others may have newer information.
+        let is_over = is_serving && self.context.metadata.sync_state().borrow().has_synced;
+        if !is_over {
+            returning.check_at = now + POLL_INTERVAL;
+        }
+        is_over
+    }
+
+    /// Queues as missing the workers that this node hosted before a full cluster stop and that have not
+    /// returned.
+    async fn check_remembered(&mut self, now: Instant) {
+        let Some(Returning { workers: remembered, .. }) = self.returning.take() else { return };
+        self.store_at.get_or_insert(now);
+        let (me, view) = (self.context.boot.clone(), self.context.view.borrow().clone());
+        let others = view.members.iter().filter(|member| member.boot.node != me.node);
+        let others = others.filter(|member| member.liveness.is_alive());
+        let started = me.generation.unix_ms();
+        if !remembered.is_authoritative(started, others.map(|member| member.boot.generation.unix_ms())) {
+            return;
+        }
+        let is_away = |worker: &MissingWorker| {
+            !self.hosted.contains_key(&worker.node)
+                && self.context.locations.location(&worker.node).is_none()
+                && self.context.table.find(&worker.node).is_none()
+        };
+        let missing: Vec<_> = remembered.missing(&me.node, started).filter(is_away).collect();
+        let workers = missing.iter().map(|worker| worker.node.clone()).collect();
+        let mut placed = placed_on(&self.context.metadata, &workers).await;
+        for worker in missing {
+            let running = placed.remove(&worker.node).unwrap_or_default();
+            self.add(MissingWorker { running, ..worker }, now);
+        }
+    }
+
+    /// Persists the list of hosted workers. Control nodes' own workers are excluded, because membership
+    /// tracks them.
+    fn store(&mut self) {
+        self.store_at = None;
+        let returning = self.returning.as_ref();
+        let with_remembered = returning.map(|returning| returning.workers.merged_with(&self.hosted));
+        let hosted = with_remembered.as_ref().unwrap_or(&self.hosted);
+        let view = self.context.view.borrow().clone();
+        let workers = hosted.iter().filter(|(worker, _)| view.member(worker).is_none());
+        let value = HostedSnapshot::new(self.unix_ms(), workers).encode();
+        self.context.store_writer.put(stored::HOSTED, value);
+    }
+
+    /// Removes expired records. Each control node handles the workers that it owns.
+    async fn sweep(&self) {
+        for worker in self.context.table.outdated(self.unix_ms()) {
+            let acting = self.context.ownership.borrow().acting_owner(&worker);
+            if acting.as_ref() == Some(&self.context.boot.node) {
+                self.remove(&worker).await;
+            }
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! The persisted list of workers that a control node hosted. After a full cluster stop, it is the only record
+//! of them.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use phalanx_base::{Fence, Generation, NodeId};
+use serde::{Deserialize, Serialize};
+
+use super::{MISSING_MAX, MissingWorker};
+
+/// The format version, stored as the first byte of the value.
+const FORMAT: u8 = 1;
+
+/// How many milliseconds before this node another may have started and still count as part of the same
+/// restart. A node that started earlier may know of events that this one missed.
+const RESTART_WINDOW_MS: u64 = 600_000;
+
+/// The workers that a control node hosts, each with its generation and fence.
+pub(super) type Hosted = BTreeMap<NodeId, (Generation, Fence)>;
+
+/// The hosted workers as persisted by a boot of this node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct HostedSnapshot {
+    /// The time of the snapshot, in milliseconds since the Unix epoch.
+    unix_ms: u64,
+    workers: Vec<(NodeId, Generation, Fence)>,
+}
+
+impl HostedSnapshot {
+    /// Creates a snapshot of the first [`MISSING_MAX`] workers.
+    pub(super) fn new<'a>(
+        unix_ms: u64,
+        workers: impl Iterator<Item = (&'a NodeId, &'a (Generation, Fence))>,
+    ) -> Self {
+        let workers = workers.map(|(worker, (generation, fence))| (worker.clone(), *generation, *fence));
+        Self { unix_ms, workers: workers.take(MISSING_MAX).collect() }
+    }
+
+    pub(super) fn encode(&self) -> Bytes {
+        let bytes = postcard::to_extend(self, vec![FORMAT]);
+        bytes.expect("names and numbers always encode").into()
+    }
+
+    /// Decodes a snapshot. Returns `None` if it is invalid or in an unknown format.
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+        match bytes.split_first()? {
+            (&FORMAT, body) => postcard::from_bytes(body).ok(),
+            _ => None,
+        }
+    }
+
+    /// Returns whether the whole cluster has restarted since this snapshot, given the start times of the
+    /// other live control nodes. A node that kept running has newer information about these workers.
+    pub(super) fn is_authoritative(
+        &self,
+        started_unix_ms: u64,
+        mut others: impl Iterator<Item = u64>,
+    ) -> bool {
+        let first = self.unix_ms.max(started_unix_ms.saturating_sub(RESTART_WINDOW_MS));
+        others.all(|other| other >= first)
+    }
+
+    /// Converts the workers to missing-worker records. They have been missing since this node's start at the
+    /// latest.
+    pub(super) fn missing(self, owner: &NodeId, since_unix_ms: u64) -> impl Iterator<Item = MissingWorker> {
+        self.workers.into_iter().map(move |(worker, generation, fence)| MissingWorker {
+            generation,
+            fence,
+            ..MissingWorker::named(worker, since_unix_ms, owner.clone())
+        })
+    }
+
+    /// Returns the union of the snapshot's workers and `hosted`.
+    pub(super) fn merged_with(&self, hosted: &Hosted) -> Hosted {
+        let known =
+            self.workers.iter().map(|(worker, generation, fence)| (worker.clone(), (*generation, *fence)));
+        known.chain(hosted.clone()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn hosted(count: usize) -> Hosted {
+        let one = |number| (NodeId::new(&format!("w{number}")).unwrap(), (Generation::from_u64(7), Fence(3)));
+        (0..count).map(one).collect()
+    }
+
+    /// This encoding is persisted. Any change needs a new format byte.
+    #[test]
+    fn the_first_format_is_pinned() {
+        let remembered = HostedSnapshot::new(300, hosted(1).iter());
+        let bytes = [1, 0xac, 2, 1, 2, b'w', b'0', 7, 3];
+        assert_eq!(remembered.encode()[..], bytes);
+        assert_eq!(HostedSnapshot::decode(&bytes), Some(remembered));
+        assert_eq!(HostedSnapshot::decode(&[2, 0, 0]), None);
+        assert_eq!(HostedSnapshot::new(0, hosted(MISSING_MAX + 1).iter()).workers.len(), MISSING_MAX);
+    }
+
+    #[test]
+    fn snapshot_is_authoritative_only_after_full_restart() {
+        let stopped = HostedSnapshot::new(10_000_000, hosted(1).iter());
+        let is_authoritative =
+            |started, others: &[u64]| stopped.is_authoritative(started, others.iter().copied());
+        assert!(is_authoritative(10_005_000, &[]), "there are no other control nodes");
+        assert!(is_authoritative(10_005_000, &[10_004_000, 10_900_000]));
+        assert!(!is_authoritative(10_005_000, &[10_004_000, 9_000_000]), "another node kept running");
+        assert!(
+            !is_authoritative(90_000_000, &[11_000_000]),
+            "the other nodes have run for a long time without this one"
+        );
+    }
+}

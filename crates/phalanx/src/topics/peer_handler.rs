@@ -1,0 +1,54 @@
+//! Handles other control nodes' requests about topics and MQTT clients. They arrive as calls of built-in job
+//! classes, and are passed to the service.
+
+use std::future::pending;
+
+use bytes::Bytes;
+use phalanx_jobs::{ClientQuestions, JobHandler, Nothing, RequestContext, ShareQuestions, TopicQuestions};
+use tokio::sync::oneshot;
+
+use super::inbox::Inbox;
+use super::input::Input;
+use super::mqtt;
+
+/// The job handler for other control nodes' requests about topics.
+#[derive(Clone)]
+pub(crate) struct PeerHandler(pub(super) Inbox);
+
+impl JobHandler<TopicQuestions> for PeerHandler {
+    async fn request(&self, cx: RequestContext, request: Bytes) -> Result<Bytes, Nothing> {
+        self.forward(cx, |reply| Input::PeerRequest(request, reply)).await
+    }
+}
+
+impl JobHandler<ClientQuestions> for PeerHandler {
+    async fn request(&self, cx: RequestContext, request: Bytes) -> Result<Bytes, Nothing> {
+        self.forward(cx, |reply| mqtt::Input::PeerRequest(request, reply).into()).await
+    }
+}
+
+impl JobHandler<ShareQuestions> for PeerHandler {
+    async fn request(&self, cx: RequestContext, request: Bytes) -> Result<Bytes, Nothing> {
+        self.forward(cx, |reply| Input::ShareRequest(request, reply)).await
+    }
+}
+
+impl PeerHandler {
+    async fn forward(
+        &self,
+        cx: RequestContext,
+        request: impl FnOnce(oneshot::Sender<Option<Bytes>>) -> Input,
+    ) -> Result<Bytes, Nothing> {
+        let (reply, forward) = oneshot::channel();
+        if self.0.send(request(reply)).await.is_ok() {
+            match forward.await {
+                Ok(Some(forward)) => return Ok(forward),
+                // The request comes from a later version.
+                Ok(None) => return cx.refuse().await,
+                Err(_) => {}
+            }
+        }
+        // The node is stopping. A refusal would wrongly signal that it does not support topics.
+        pending().await
+    }
+}

@@ -1,0 +1,189 @@
+//! The worker pool of a run or map: lists the workers and assigns a slot to each task.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use phalanx_base::{Entropy, Generation, NodeId, TraceParent};
+use phalanx_jobs::wire::ClassId;
+use phalanx_jobs::{ControlService, JobClass, Reason, WorkerHandle};
+use phalanx_membership::ClusterView;
+use phalanx_placement::NeverPlaceable;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep_until};
+
+use super::options::Options;
+use super::orphans::Orphans;
+use super::scheduler::{Next, Scheduler};
+use crate::control::Control;
+use crate::data::{DataSets, ObjectLocation};
+use crate::runtime::spawn::NodeSpawn;
+use crate::workforce::{Workforce, requiring};
+
+/// How long a task waits for a worker before the reason is logged.
+const LOG_WAIT_AFTER: Duration = Duration::from_secs(10);
+
+/// The control node's components that a run or map uses. They do not keep the node alive: it stops when its
+/// last handle is dropped, even if tasks are running.
+pub(super) struct NodeHandles {
+    pub(super) service: ControlService,
+    pub(super) spawn: Arc<NodeSpawn>,
+    view: watch::Receiver<Arc<ClusterView>>,
+    entropy: Arc<dyn Entropy>,
+    data: DataSets,
+}
+
+pub(super) struct WorkerPool {
+    pub(super) handles: NodeHandles,
+    pub(super) options: Options,
+    pub(super) orphans: Orphans,
+    /// The caller's trace, captured because its tasks are driven from other async tasks.
+    trace: Option<TraceParent>,
+    class: ClassId,
+    scheduler: Mutex<Scheduler>,
+    /// The last known location of the object that the tasks must run next to.
+    near: Mutex<Option<ObjectLocation>>,
+    /// Signalled when a task ends, which may free a slot.
+    freed: Notify,
+    /// A fair lock, so that tasks get slots in arrival order.
+    turn: tokio::sync::Mutex<()>,
+}
+
+/// A task's slot on a worker. Dropping it frees the slot.
+pub(super) struct Slot {
+    pool: Arc<WorkerPool>,
+    worker: NodeId,
+    generation: Generation,
+}
+
+impl WorkerPool {
+    pub(super) fn new<C: JobClass>(control: &Control, options: Options, per_worker_max: u32) -> Arc<Self> {
+        let handles = NodeHandles {
+            service: control.handles.service.clone(),
+            spawn: control.node.spawn.clone(),
+            view: control.cluster(),
+            entropy: control.handles.entropy.clone(),
+            data: control.handles.data.clone(),
+        };
+        let trace = handles.service.trace_here();
+        let (class, requirements) = requiring::<C>(options.requirements.clone());
+        Arc::new(Self {
+            handles,
+            orphans: Orphans::default(),
+            trace,
+            class,
+            scheduler: Mutex::new(Scheduler::new(requirements, options.preferences.clone(), per_worker_max)),
+            near: Mutex::default(),
+            options,
+            freed: Notify::new(),
+            turn: tokio::sync::Mutex::new(()),
+        })
+    }
+
+    fn scheduler(&self) -> MutexGuard<'_, Scheduler> {
+        self.scheduler.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Waits for a slot for the next task. Cancellation safe.
+    pub(super) async fn acquire_slot(self: &Arc<Self>) -> Result<Slot, NeverPlaceable> {
+        let _turn = self.turn.lock().await;
+        let (since, mut is_logged) = (Instant::now(), false);
+        loop {
+            let freed = self.freed.notified();
+            let next = self.scheduler().next(Instant::now().into_std(), self.handles.entropy.bits64());
+            match next {
+                Next::Start(worker, generation) => {
+                    return Ok(Slot { pool: self.clone(), worker, generation });
+                }
+                Next::Never(why) => return Err(why),
+                Next::List => self.list().await,
+                Next::Wait { until, why } => {
+                    if let Some(why) = why
+                        && !is_logged
+                        && since.elapsed() >= LOG_WAIT_AFTER
+                    {
+                        is_logged = true;
+                        tracing::info!(class = %self.class.name, %why, "a task is waiting for an available worker");
+                    }
+                    tokio::select! {
+                        biased;
+                        () = freed => {}
+                        () = sleep_until(until.into()) => {}
+                    }
+                }
+            }
+        }
+    }
+
+    async fn list(&self) {
+        let begin = Instant::now();
+        let nodes = self.handles.service.nodes().await;
+        let is_complete = {
+            let view = self.handles.view.borrow();
+            !nodes.silent.iter().any(|control| view.is_alive(control))
+        };
+        let mut workforce = Workforce::new(nodes, self.handles.entropy.bits64());
+        if let Some(object) = self.options.requirements.object() {
+            let near = ObjectLocation::locate(&self.handles.data, object).await;
+            workforce.note_object_location(&near);
+            *self.near.lock().unwrap_or_else(PoisonError::into_inner) = Some(near);
+        }
+        if !self.options.preferences.spreads().is_empty() {
+            workforce.count(&self.handles.service.tasks().await, &self.class);
+        }
+        let now = Instant::now();
+        self.scheduler().handle_list(now.into_std(), workforce, now - begin, is_complete);
+    }
+}
+
+impl Slot {
+    pub(super) fn worker(&self) -> &NodeId {
+        &self.worker
+    }
+
+    pub(super) fn generation(&self) -> Generation {
+        self.generation
+    }
+
+    /// Like [`handle`](Self::handle), for starting the task. If the task must run next to an object, the
+    /// worker pins that object first.
+    ///
+    /// # Errors
+    /// Returns the reason if the worker cannot pin the object.
+    pub(super) async fn handle_near(&self, due: Option<Instant>) -> Result<WorkerHandle, Reason> {
+        let near = self.pool.near.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        match near {
+            Some(near) => near.pin(self.handle(due)).await,
+            None => Ok(self.handle(due)),
+        }
+    }
+
+    /// Returns a handle to the worker whose calls time out no later than the task's deadline `due`.
+    pub(super) fn handle(&self, due: Option<Instant>) -> WorkerHandle {
+        let mut options = self.pool.options.call_options();
+        if let Some(due) = due {
+            options.deadline = options.deadline.min(due.saturating_duration_since(Instant::now()));
+        }
+        let worker = self.pool.handles.service.worker(self.worker.clone()).with(options);
+        match self.pool.trace {
+            None => worker,
+            Some(trace) => worker.in_trace(trace),
+        }
+    }
+
+    /// Releases the slot after the worker refused the task for a temporary reason.
+    pub(super) fn refused(self) {
+        self.pool.scheduler().handle_refusal(Instant::now().into_std(), &self.worker);
+    }
+
+    /// Releases the slot after the worker was lost.
+    pub(super) fn lost(self) {
+        self.pool.scheduler().handle_loss(Instant::now().into_std(), &self.worker);
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        self.pool.scheduler().handle_end(&self.worker);
+        self.pool.freed.notify_one();
+    }
+}

@@ -1,0 +1,332 @@
+//! Chooses the worker for the next task, without I/O, a clock or randomness of its own.
+//!
+//! Workers report their load only every few seconds, while a map starts many tasks at once. The scheduler
+//! therefore counts its own tasks.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::{Duration, Instant};
+
+use phalanx_base::{Generation, NodeId};
+use phalanx_placement::{NeverPlaceable, Preferences, Ranking, Requirements};
+
+use crate::workforce::Workforce;
+
+/// The minimum time for which a list of workers is cached.
+const LIST_TTL: Duration = Duration::from_secs(1);
+
+/// A list is cached for this multiple of the time that it took to fetch, so that listing takes a small share
+/// of the time.
+const LIST_TTL_FACTOR: u32 = 20;
+
+/// How long a worker gets no new task after it refused one or was lost with one.
+const COOLDOWN: Duration = Duration::from_secs(1);
+
+/// How long to wait for an eligible worker if there was one before. A restarting worker is back within
+/// seconds.
+const WORKER_RETURN_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long to wait for the workers of an unreachable control node, which soon fail over to another.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// The cluster size from which the top-ranked workers are about equally good, so that each of them gets a
+/// task from one ranking.
+const LARGE: usize = 8 * Preferences::RANKED_MAX;
+
+/// The scheduler's decision for the next task.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Next {
+    /// Start the task on this boot of this worker.
+    Start(NodeId, Generation),
+    /// Fetch the list of workers, then try again.
+    List,
+    /// Try again at `until`, or when a task ends.
+    Wait {
+        until: Instant,
+        /// The reason why no worker can take the task, or `None` if some workers are only at their limit or
+        /// cooling down.
+        why: Option<NeverPlaceable>,
+    },
+    /// No worker can take the task, and waiting would not help.
+    Never(NeverPlaceable),
+}
+
+struct WorkerList {
+    workforce: Workforce,
+    /// Whether every live control node responded.
+    is_complete: bool,
+    until: Instant,
+    /// The workers already chosen for the next tasks, in a large cluster.
+    ahead: VecDeque<NodeId>,
+}
+
+pub(super) struct Scheduler {
+    /// The caller's requirements, extended to exclude workers that cannot take a task right now.
+    requirements: Requirements,
+    excluded: BTreeSet<NodeId>,
+    preferences: Preferences,
+    per_worker_max: u32,
+    listed: Option<WorkerList>,
+    /// The number of this scheduler's tasks on each worker.
+    task_counts: BTreeMap<NodeId, u32>,
+    cooldowns: BTreeMap<NodeId, Instant>,
+    has_started: bool,
+    none_since: Option<Instant>,
+}
+
+impl Scheduler {
+    pub(super) fn new(requirements: Requirements, preferences: Preferences, per_worker_max: u32) -> Self {
+        // A worker that refuses a task cools down, so the rest of the ranking is needed only for later tasks.
+        let preferences = preferences.ranked(Preferences::RANKED_MAX);
+        Self {
+            excluded: requirements.excluded.clone(),
+            requirements,
+            preferences,
+            per_worker_max: per_worker_max.max(1),
+            listed: None,
+            task_counts: BTreeMap::new(),
+            cooldowns: BTreeMap::new(),
+            has_started: false,
+            none_since: None,
+        }
+    }
+
+    /// Stores a new list of workers that took `took` to fetch. `is_complete` is whether every live control
+    /// node responded.
+    pub(super) fn handle_list(
+        &mut self,
+        now: Instant,
+        workforce: Workforce,
+        took: Duration,
+        is_complete: bool,
+    ) {
+        let until = now + LIST_TTL.max(took * LIST_TTL_FACTOR);
+        self.listed = Some(WorkerList { workforce, is_complete, until, ahead: VecDeque::new() });
+    }
+
+    /// Records that a task on `worker` has ended or failed to start.
+    pub(super) fn handle_end(&mut self, worker: &NodeId) {
+        if let Some(count) = self.task_counts.get_mut(worker) {
+            *count -= 1;
+            if *count == 0 {
+                self.task_counts.remove(worker);
+            }
+        }
+        if let Some(listed) = &mut self.listed {
+            listed.workforce.note_end(worker);
+        }
+        self.update_exclusion(worker);
+    }
+
+    /// Starts a cooldown for a worker that refused a task for a temporary reason.
+    pub(super) fn handle_refusal(&mut self, now: Instant, worker: &NodeId) {
+        self.cooldowns.insert(worker.clone(), now + COOLDOWN);
+        self.update_exclusion(worker);
+    }
+
+    /// Starts a cooldown for a worker that was lost with a task, and discards the cached list.
+    pub(super) fn handle_loss(&mut self, now: Instant, worker: &NodeId) {
+        self.handle_refusal(now, worker);
+        self.listed = None;
+    }
+
+    /// Decides what to do for the next task. Pass a new random `seed` to each call.
+    pub(super) fn next(&mut self, now: Instant, seed: u64) -> Next {
+        let cooled_down: Vec<NodeId> =
+            self.cooldowns.iter().filter(|(_, until)| **until <= now).map(|(node, _)| node.clone()).collect();
+        for worker in cooled_down {
+            self.cooldowns.remove(&worker);
+            self.update_exclusion(&worker);
+        }
+        let Some(listed) = self.listed.as_mut().filter(|listed| now < listed.until) else {
+            return Next::List;
+        };
+        while let Some(worker) = listed.ahead.pop_front() {
+            if !self.requirements.excluded.contains(&worker)
+                && let Some(generation) = listed.workforce.note_start(&worker)
+            {
+                return self.start(worker, generation);
+            }
+        }
+        listed.workforce.set_seed(seed);
+        let never = match listed.workforce.choose(&self.requirements, &self.preferences) {
+            Ok(choice) => {
+                let best = choice.best().clone();
+                if listed.workforce.len() >= LARGE && is_by_load_alone(&self.preferences) {
+                    listed.ahead = choice.ranked()[1..].iter().map(|ranked| ranked.node.clone()).collect();
+                }
+                drop(choice);
+                // The chosen worker is always in the list.
+                let Some(generation) = listed.workforce.note_start(&best) else { return Next::List };
+                return self.start(best, generation);
+            }
+            Err(never) => never,
+        };
+        let until = self
+            .cooldowns
+            .values()
+            .copied()
+            .min()
+            .map_or(listed.until, |cooled_down| cooled_down.min(listed.until));
+        if self.requirements.excluded.len() > self.excluded.len() {
+            return Next::Wait { until, why: None };
+        }
+        let since = *self.none_since.get_or_insert(now);
+        let timeout = match listed.is_complete {
+            _ if self.has_started => WORKER_RETURN_TIMEOUT,
+            true => Duration::ZERO,
+            false => FAILOVER_TIMEOUT,
+        };
+        if never.may_pass() || now < since + timeout {
+            return Next::Wait { until, why: Some(never) };
+        }
+        Next::Never(never)
+    }
+
+    fn start(&mut self, worker: NodeId, generation: Generation) -> Next {
+        *self.task_counts.entry(worker.clone()).or_default() += 1;
+        self.update_exclusion(&worker);
+        (self.has_started, self.none_since) = (true, None);
+        Next::Start(worker, generation)
+    }
+
+    /// Updates whether `worker` is excluded from getting another task.
+    fn update_exclusion(&mut self, worker: &NodeId) {
+        let is_full = self.task_counts.get(worker).is_some_and(|count| *count >= self.per_worker_max);
+        if is_full || self.cooldowns.contains_key(worker) || self.excluded.contains(worker) {
+            self.requirements.excluded.insert(worker.clone());
+        } else {
+            self.requirements.excluded.remove(worker);
+        }
+    }
+}
+
+/// Returns whether the ranking depends only on load, so that any of the top workers will do.
+fn is_by_load_alone(preferences: &Preferences) -> bool {
+    preferences.affinities().is_empty()
+        && preferences.spreads().is_empty()
+        && !matches!(preferences.ranking(), Ranking::Pack(_))
+}
+
+#[cfg(test)]
+mod tests {
+    use phalanx_base::{Fence, Labels, NodeStatus, Usage};
+    use phalanx_jobs::{NodeSummary, Nodes};
+    use phalanx_placement::Metric;
+
+    use super::*;
+
+    fn node(name: &str) -> NodeId {
+        NodeId::new(name).unwrap()
+    }
+
+    fn workforce(names: impl IntoIterator<Item = String>, status: NodeStatus) -> Workforce {
+        let summary = |name: String| NodeSummary {
+            node: node(&name),
+            generation: Generation::from_u64(3),
+            owner: node("c"),
+            fence: Fence(1),
+            status,
+            tasks: 0,
+            labels: Labels::default(),
+            classes: Vec::new(),
+            usage: Usage::default(),
+        };
+        let mut nodes: Vec<NodeSummary> = names.into_iter().map(summary).collect();
+        nodes.sort_by(|a, b| a.node.cmp(&b.node));
+        Workforce::new(Nodes { nodes, silent: Vec::new() }, 7)
+    }
+
+    fn named(names: &[&str]) -> Workforce {
+        workforce(names.iter().map(|name| (*name).to_owned()), NodeStatus::Ready)
+    }
+
+    fn new_scheduler(per_worker_max: u32) -> Scheduler {
+        Scheduler::new(
+            Requirements::default(),
+            Preferences::new(Ranking::LeastLoaded(Metric::Cpu)),
+            per_worker_max,
+        )
+    }
+
+    fn started(next: Next) -> String {
+        match next {
+            Next::Start(worker, generation) if generation == Generation::from_u64(3) => worker.to_string(),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    const QUICK: Duration = Duration::from_millis(1);
+
+    #[test]
+    #[allow(clippy::disallowed_methods, reason = "any instant will do")]
+    fn tasks_are_limited_per_worker_and_wait_for_a_slot() {
+        let (now, mut scheduler) = (Instant::now(), new_scheduler(2));
+        assert_eq!(scheduler.next(now, 1), Next::List);
+        scheduler.handle_list(now, named(&["a", "b"]), QUICK, true);
+        let mut taken: Vec<String> = (0..4).map(|seed| started(scheduler.next(now, seed))).collect();
+        taken.sort();
+        assert_eq!(taken, ["a", "a", "b", "b"]);
+        assert_eq!(scheduler.next(now, 5), Next::Wait { until: now + LIST_TTL, why: None });
+        scheduler.handle_end(&node("b"));
+        assert_eq!(started(scheduler.next(now, 6)), "b");
+        // A list that was slow to fetch is cached for longer.
+        assert_eq!(scheduler.next(now + LIST_TTL, 7), Next::List);
+        scheduler.handle_list(now, named(&["a", "b"]), LIST_TTL, true);
+        assert!(matches!(scheduler.next(now + LIST_TTL * 19, 8), Next::Wait { why: None, .. }));
+    }
+
+    #[test]
+    #[allow(clippy::disallowed_methods, reason = "any instant will do")]
+    fn refusal_starts_cooldown_and_loss_refreshes_the_list() {
+        let (now, mut scheduler) = (Instant::now(), new_scheduler(9));
+        scheduler.handle_list(now, named(&["a", "b"]), QUICK, true);
+        scheduler.handle_refusal(now, &node("a"));
+        assert!((0..5).all(|seed| started(scheduler.next(now, seed)) == "b"));
+        scheduler.handle_refusal(now + QUICK, &node("b"));
+        assert_eq!(scheduler.next(now + QUICK, 5), Next::Wait { until: now + COOLDOWN, why: None });
+        scheduler.handle_list(now + COOLDOWN, named(&["a", "b"]), QUICK, true);
+        assert_eq!(started(scheduler.next(now + COOLDOWN, 6)), "a");
+        scheduler.handle_loss(now + COOLDOWN, &node("a"));
+        assert_eq!(scheduler.next(now + COOLDOWN, 7), Next::List);
+    }
+
+    #[test]
+    #[allow(clippy::disallowed_methods, reason = "any instant will do")]
+    fn waits_only_while_a_worker_may_become_available() {
+        let begin = Instant::now();
+        let mut first = new_scheduler(1);
+        first.handle_list(begin, named(&[]), QUICK, true);
+        assert!(matches!(first.next(begin, 1), Next::Never(_)), "there has never been a worker");
+        let mut incomplete = new_scheduler(1);
+        incomplete.handle_list(begin, named(&[]), QUICK, false);
+        assert!(matches!(incomplete.next(begin, 1), Next::Wait { why: Some(_), .. }));
+        incomplete.handle_list(begin + FAILOVER_TIMEOUT, named(&[]), QUICK, false);
+        assert!(matches!(incomplete.next(begin + FAILOVER_TIMEOUT, 1), Next::Never(_)));
+        let mut busy = new_scheduler(1);
+        for seconds in [0, 3_600] {
+            let now = begin + Duration::from_secs(seconds);
+            busy.handle_list(now, workforce(["a".to_owned()], NodeStatus::Standby), QUICK, true);
+            assert!(matches!(busy.next(now, 1), Next::Wait { why: Some(_), .. }));
+        }
+        let mut lost = new_scheduler(1);
+        lost.handle_list(begin, named(&["a"]), QUICK, true);
+        started(lost.next(begin, 1));
+        lost.handle_end(&node("a"));
+        for (seconds, waits) in [(10, true), (69, true), (70, false)] {
+            let now = begin + Duration::from_secs(seconds);
+            lost.handle_list(now, named(&[]), QUICK, true);
+            assert_eq!(matches!(lost.next(now, 1), Next::Wait { why: Some(_), .. }), waits, "{seconds}");
+        }
+    }
+
+    #[test]
+    #[allow(clippy::disallowed_methods, reason = "any instant will do")]
+    fn large_cluster_reuses_one_ranking_for_many_tasks() {
+        let (now, mut scheduler) = (Instant::now(), new_scheduler(1));
+        let names = (0..LARGE + 10).map(|number| format!("w{number}"));
+        scheduler.handle_list(now, workforce(names, NodeStatus::Ready), QUICK, true);
+        let taken: BTreeSet<String> = (0..300).map(|seed| started(scheduler.next(now, seed))).collect();
+        assert_eq!(taken.len(), 300);
+        assert_eq!(scheduler.listed.unwrap().ahead.len(), Preferences::RANKED_MAX * 5 - 300);
+    }
+}

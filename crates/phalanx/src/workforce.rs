@@ -1,0 +1,280 @@
+//! Selects a worker for a task or a key, based on a current list of the cluster's workers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use phalanx_base::{Generation, Labels, NodeId};
+use phalanx_jobs::wire::ClassId;
+use phalanx_jobs::{CallError, JobClass, NodeSummary, Nodes, TaskHandle, Tasks, WorkerHandle};
+use phalanx_placement::{
+    Assignees, Choice, Class, Explanation, Metrics, NeverPlaceable, Preferences, Requirements, WorkerView,
+    choose, explain,
+};
+use tokio::time::sleep;
+
+use crate::control::Control;
+use crate::data::ObjectLocation;
+
+/// How many times the workers are listed again if a control node did not respond and no listed worker is
+/// eligible. The delay between tries follows.
+const RELIST_TRIES: u32 = 8;
+const RELIST_DELAY: Duration = Duration::from_secs(1);
+
+/// A snapshot of the cluster's workers to choose from. Choosing a worker reserves nothing, so a caller that
+/// submits many tasks in a short time should count its own tasks, as [`Control::map`] does, or choose at
+/// random.
+#[derive(Debug, Clone)]
+pub struct Workforce {
+    workers: Vec<Worker>,
+    unreachable: Vec<NodeId>,
+    seed: u64,
+}
+
+#[derive(Debug, Clone)]
+struct Worker {
+    summary: NodeSummary,
+    classes: Vec<Class>,
+    /// The number of tasks of the requested class that the worker runs, or 0 if they were not counted.
+    tasks_of_class: u32,
+}
+
+/// An error from [`Control::submit`].
+#[derive(Debug, thiserror::Error)]
+pub enum SubmitError<E> {
+    /// No currently hosted worker meets the requirements, so the task was not started. A retry may succeed if
+    /// a control node has just failed, because its workers are missing for a few seconds.
+    #[error("no worker can take the task: {0}")]
+    NeverPlaceable(#[source] NeverPlaceable),
+    /// The call to start the task failed at the last worker that was tried. The task may have started there
+    /// unless the error is [`CallError::NotExecuted`].
+    #[error("{worker} did not take the task: {error}")]
+    Call {
+        /// The last worker that was tried.
+        worker: NodeId,
+        /// The error of the call to that worker.
+        error: CallError<E>,
+    },
+}
+
+impl Workforce {
+    pub(crate) fn new(nodes: Nodes, seed: u64) -> Self {
+        let worker = |summary: NodeSummary| {
+            let classes = summary.classes.iter().map(class).collect();
+            Worker { summary, classes, tasks_of_class: 0 }
+        };
+        Self { workers: nodes.nodes.into_iter().map(worker).collect(), unreachable: nodes.silent, seed }
+    }
+
+    /// Labels the workers that hold the object which a task must run next to.
+    pub(crate) fn note_object_location(&mut self, near: &ObjectLocation) {
+        near.label(self.workers.iter_mut().map(|worker| &mut worker.summary));
+    }
+
+    /// Counts each worker's tasks of `class`, for spread preferences.
+    pub(crate) fn count(&mut self, tasks: &Tasks, class: &ClassId) {
+        let mut counts: BTreeMap<&NodeId, u32> = BTreeMap::new();
+        for (node, _) in tasks.tasks.iter().filter(|(_, task)| task.class == *class) {
+            *counts.entry(node).or_default() += 1;
+        }
+        for worker in &mut self.workers {
+            worker.tasks_of_class = counts.get(&worker.summary.node).copied().unwrap_or_default();
+        }
+    }
+
+    /// Returns the number of workers.
+    pub(crate) fn len(&self) -> usize {
+        self.workers.len()
+    }
+
+    /// Sets the random seed for the next choice.
+    pub(crate) fn set_seed(&mut self, seed: u64) {
+        self.seed = seed;
+    }
+
+    /// Counts one more task on `worker`. Returns the worker's generation, or `None` if it is not in the
+    /// snapshot.
+    pub(crate) fn note_start(&mut self, worker: &NodeId) -> Option<Generation> {
+        let worker = self.find(worker)?;
+        worker.summary.tasks += 1;
+        worker.tasks_of_class += 1;
+        Some(worker.summary.generation)
+    }
+
+    /// Counts one task fewer on `worker`.
+    pub(crate) fn note_end(&mut self, worker: &NodeId) {
+        if let Some(worker) = self.find(worker) {
+            worker.summary.tasks = worker.summary.tasks.saturating_sub(1);
+            worker.tasks_of_class = worker.tasks_of_class.saturating_sub(1);
+        }
+    }
+
+    /// Finds a worker by binary search. The list is sorted by name.
+    fn find(&mut self, worker: &NodeId) -> Option<&mut Worker> {
+        let at = self.workers.binary_search_by(|known| known.summary.node.cmp(worker)).ok()?;
+        self.workers.get_mut(at)
+    }
+
+    /// Returns the workers that meet the requirements, and the reasons why the others do not (`None` if all
+    /// do).
+    pub(crate) fn eligible(&self, requirements: &Requirements) -> (Vec<NodeId>, Option<NeverPlaceable>) {
+        let preferences = Preferences::default();
+        let is_eligible =
+            |view: &WorkerView<'_>| choose(requirements, &preferences, [*view], self.seed).is_ok();
+        let eligible: BTreeSet<&NodeId> = self.views().filter(is_eligible).map(|view| view.node).collect();
+        let others = self.views().filter(|view| !eligible.contains(view.node));
+        let why = choose(requirements, &preferences, others, self.seed).err();
+        (eligible.into_iter().cloned().collect(), why.filter(|why| why.workers() > 0))
+    }
+
+    fn views(&self) -> impl Iterator<Item = WorkerView<'_>> + Clone {
+        self.workers.iter().map(|worker| {
+            let Worker { summary, classes, tasks_of_class } = worker;
+            let (node, labels): (&NodeId, &Labels) = (&summary.node, &summary.labels);
+            WorkerView {
+                classes,
+                tasks: summary.tasks,
+                tasks_of_job: *tasks_of_class,
+                metrics: Metrics::from(&summary.usage),
+                ..WorkerView::new(node, labels, summary.status)
+            }
+        })
+    }
+
+    /// Ranks the workers that meet `requirements` by `preferences`, and returns the best.
+    ///
+    /// # Errors
+    /// Returns [`NeverPlaceable`] if no worker is eligible. It counts the workers that failed each
+    /// requirement.
+    pub fn choose<'r>(
+        &self,
+        requirements: &'r Requirements,
+        preferences: &'r Preferences,
+    ) -> Result<Choice<'r>, NeverPlaceable> {
+        choose(requirements, preferences, self.views(), self.seed)
+    }
+
+    /// Explains the result of [`choose`](Self::choose): for each worker, why it is not eligible, or how its
+    /// score was computed.
+    #[must_use]
+    pub fn explain<'r>(
+        &self,
+        requirements: &'r Requirements,
+        preferences: &'r Preferences,
+    ) -> Explanation<'r> {
+        explain(requirements, preferences, self.views(), self.seed)
+    }
+
+    /// Maps a key, such as a device or call ID, to a worker. All callers get the same worker as long as it is
+    /// alive and meets the requirements. Returns `None` if no worker meets them.
+    #[must_use]
+    pub fn assign(&self, requirements: &Requirements, key: &[u8]) -> Option<NodeId> {
+        Assignees::new(requirements, self.views()).assign(key).cloned()
+    }
+
+    /// Returns the control nodes that did not respond. The workers that they host are missing from this
+    /// snapshot.
+    #[must_use]
+    pub fn silent(&self) -> &[NodeId] {
+        &self.unreachable
+    }
+}
+
+impl Control {
+    /// Queries every control node for the workers it hosts, and returns them as a snapshot to choose from.
+    pub async fn workforce(&self) -> Workforce {
+        Workforce::new(self.nodes().await, self.handles.entropy.bits64())
+    }
+
+    /// Lists the workers, and locates the object that the requirements name, if any.
+    async fn workforce_near(&self, requirements: &Requirements) -> (Workforce, Option<ObjectLocation>) {
+        let mut workforce = self.workforce().await;
+        let near = match requirements.object() {
+            Some(object) => Some(ObjectLocation::locate(&self.handles.data, object).await),
+            None => None,
+        };
+        near.iter().for_each(|near| workforce.note_object_location(near));
+        (workforce, near)
+    }
+
+    /// Starts a task on the best eligible worker. If that worker reports that it did not start the task, the
+    /// next-ranked one is tried. The task starts at most once.
+    ///
+    /// The job class is added to the requirements automatically. If they name an
+    /// [object](Requirements::near), the task can read it through
+    /// [`TaskContext::data`](crate::TaskContext::data). Spread preferences are expensive, because they query
+    /// every worker for its tasks. If the future is dropped, the task may or may not have started.
+    ///
+    /// # Errors
+    /// Returns a [`SubmitError`], which shows whether the task may have started.
+    pub async fn submit<C: JobClass>(
+        &self,
+        task: C::Task,
+        requirements: &Requirements,
+        preferences: &Preferences,
+    ) -> Result<TaskHandle<C>, SubmitError<C::Error>>
+    where
+        C::Task: Clone,
+    {
+        let (name, requirements) = requiring::<C>(requirements.clone());
+        let (mut workforce, mut near) = self.workforce_near(&requirements).await;
+        // If a control node is unreachable but not yet declared dead, its workers will soon fail over to
+        // others.
+        for _ in 0..RELIST_TRIES {
+            let is_complete = {
+                let view = self.cluster();
+                let view = view.borrow();
+                !workforce.unreachable.iter().any(|control| view.is_alive(control))
+            };
+            if is_complete || workforce.choose(&requirements, preferences).is_ok() {
+                break;
+            }
+            sleep(RELIST_DELAY).await;
+            (workforce, near) = self.workforce_near(&requirements).await;
+        }
+        if !preferences.spreads().is_empty() {
+            workforce.count(&self.tasks().await, &name);
+        }
+        let choice = workforce.choose(&requirements, preferences).map_err(SubmitError::NeverPlaceable)?;
+        let mut ranked = choice.ranked().iter().map(|ranked| ranked.node.clone());
+        let mut worker = choice.best().clone();
+        ranked.next();
+        loop {
+            let handle = match &near {
+                Some(near) => near.pin(self.worker(&worker)).await.map_err(CallError::NotExecuted),
+                None => Ok(self.worker(&worker)),
+            };
+            let started = match handle {
+                Ok(handle) => handle.start::<C>(task.clone()).await,
+                Err(error) => Err(error),
+            };
+            let error = match started {
+                Ok(handle) => return Ok(handle),
+                Err(error) => error,
+            };
+            match (&error, ranked.next()) {
+                (CallError::NotExecuted(reason), Some(next)) => {
+                    tracing::debug!(%worker, %reason, %next, "a worker did not start the task; trying the next one");
+                    worker = next;
+                }
+                _ => return Err(SubmitError::Call { worker, error }),
+            }
+        }
+    }
+
+    /// Returns a handle to the worker that a key currently maps to. See [`Workforce::assign`].
+    pub async fn assign(&self, requirements: &Requirements, key: &[u8]) -> Option<WorkerHandle> {
+        let worker = self.workforce().await.assign(requirements, key)?;
+        Some(self.worker(worker))
+    }
+}
+
+/// Returns the ID of the job class `C`, and `requirements` extended to require that class.
+pub(crate) fn requiring<C: JobClass>(requirements: Requirements) -> (ClassId, Requirements) {
+    let name = ClassId { name: C::NAME.into(), version: C::VERSION };
+    let class = Some(class(&name));
+    (name, Requirements { class, ..requirements })
+}
+
+fn class(name: &ClassId) -> Class {
+    Class { name: name.name.to_string(), version: name.version }
+}

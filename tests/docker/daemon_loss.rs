@@ -1,0 +1,84 @@
+//! Losing the daemon while containers are running.
+
+use std::time::Duration;
+
+use phalanx::TaskError;
+use phalanx_drivers::docker::{DockerError, Said, Stream};
+use tests::{soon, until};
+
+use crate::fixture::{Fixture, TRAPS_SIGNALS, shell, text};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stopping_the_daemon_ends_container_tasks() {
+    let mut fixture = Fixture::start_with(|policy| policy.daemon_away_max(Duration::from_secs(2))).await;
+    let container = fixture.shell(TRAPS_SIGNALS).await;
+    fixture.ready(&container).await;
+    fixture.daemon.stop().await;
+    let end = soon("the task ends", container.finished()).await;
+    // The daemon reports the exit code only if it gets to that before it exits.
+    match end {
+        Ok(finished) => assert_eq!(finished.exit_code, 5),
+        Err(TaskError::Failed(DockerError::DaemonLost(_))) => {}
+        other => panic!("{other:?}"),
+    }
+    let next = fixture.shell("true").await;
+    let end = soon("the next container is refused", next.finished()).await;
+    assert!(matches!(end, Err(TaskError::Failed(DockerError::DaemonAbsent(_)))), "{end:?}");
+    fixture.daemon.launch(&[]).await;
+    assert_eq!(fixture.finish(shell("echo again")).await.last_lines, ["again"]);
+    until("leftover containers are removed", async || fixture.daemon.containers().is_empty()).await;
+    fixture.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn task_fails_if_a_killed_daemon_does_not_return() {
+    let mut fixture = Fixture::start_with(|policy| policy.daemon_away_max(Duration::from_secs(1))).await;
+    let container = fixture.shell(TRAPS_SIGNALS).await;
+    fixture.ready(&container).await;
+    fixture.daemon.kill().await;
+    let end = soon("the task ends", container.finished()).await;
+    assert!(matches!(end, Err(TaskError::Failed(DockerError::DaemonLost(_)))), "{end:?}");
+    let events = fixture.listener.events(container.task().id());
+    assert!(events.iter().any(|events| matches!(events, Said::DaemonLost(_))), "{events:?}");
+    fixture.daemon.launch(&[]).await;
+    until("leftover containers are removed", async || fixture.daemon.containers().is_empty()).await;
+    fixture.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn task_survives_a_daemon_restart_with_live_restore() {
+    let mut fixture = Fixture::start().await;
+    fixture.daemon.stop().await;
+    fixture.daemon.launch(&["--live-restore"]).await;
+    // The container keeps writing while the daemon is down.
+    let script = "trap 'echo after; exit 6' USR1; i=0; while :; do echo $i; i=$((i+1)); sleep 0.05; done";
+    let container = fixture.shell(script).await;
+    let begun = |events: &[Said]| text(events, Stream::Stdout).starts_with("0\n1\n2\n");
+    fixture.listener.wait(container.task().id(), "the container writes output", begun).await;
+    fixture.daemon.stop().await;
+    fixture.daemon.launch(&["--live-restore"]).await;
+    let back = |events: &[Said]| events.iter().any(|events| matches!(events, Said::DaemonBack));
+    fixture.listener.wait(container.task().id(), "the daemon is back", back).await;
+    container.signal(10).await.unwrap();
+    let finished = soon("the container exits", container.finished()).await.unwrap();
+    assert_eq!((finished.exit_code, finished.last_lines.last().unwrap().as_str()), (6, "after"));
+    let ended = |events: &[Said]| text(events, Stream::Stdout).ends_with("after\n");
+    let events = fixture.listener.wait(container.task().id(), "the last line arrives", ended).await;
+    let written = text(&events, Stream::Stdout);
+    let numbers = written.strip_suffix("after\n").unwrap().lines().map(|line| line.parse::<usize>().unwrap());
+    assert!(
+        numbers.eq(0..written.lines().count() - 1),
+        "each line should arrive once and in order: {written}"
+    );
+    fixture.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn task_ends_when_its_container_is_removed_externally() {
+    let fixture = Fixture::start().await;
+    let container = fixture.shell(TRAPS_SIGNALS).await;
+    fixture.ready(&container).await;
+    fixture.daemon.docker(&["rm", "--force", &fixture.daemon.containers()[0]]);
+    assert_eq!(soon("the container exits", container.finished()).await.unwrap().exit_code, 128 + 9);
+    fixture.shutdown().await;
+}

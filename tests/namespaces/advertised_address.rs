@@ -1,0 +1,46 @@
+//! Control nodes that detect their own advertised address. The other nodes initially know only the first one.
+
+use crate::cluster::{Cluster, TIMEOUT};
+use crate::test_lock::TestLock;
+
+/// Starts the cluster, kills the first control node, and waits until the others declare it dead but still
+/// reach each other.
+fn assert_survives_losing_the_seed(mut cluster: Cluster) {
+    for (number, known) in [(1, 2), (2, 1), (3, 1)] {
+        cluster.know_only(known);
+        cluster.start_control(number);
+    }
+    cluster.until("the control nodes form a cluster", TIMEOUT, Cluster::agreed);
+    cluster.until("every node has an owner", TIMEOUT, Cluster::served);
+    cluster.kill("control-1");
+    let left = cluster.until("the remaining nodes reach each other", TIMEOUT, |cluster| {
+        for (who, other) in [("control-2", "control-3"), ("control-3", "control-2")] {
+            cluster.sees(who, &["control-1"], "down")?;
+            cluster.sees(who, &[other], "alive")?;
+            cluster.reaches(who, other)?;
+        }
+        Ok(())
+    });
+    println!("the remaining nodes detected the first node's failure after {:.1} s", left.as_secs_f64());
+}
+
+#[test]
+fn without_a_default_route_cluster_survives_losing_its_seed() {
+    let _lock = TestLock::acquire();
+    let mut cluster = Cluster::plan(&[3]);
+    cluster.detect_addresses();
+    for number in 1..=3 {
+        // The node must not advertise its address on this network.
+        cluster.control_host(number).add_dead_end_network();
+    }
+    assert_survives_losing_the_seed(cluster);
+}
+
+#[test]
+fn behind_routers_cluster_survives_losing_its_seed() {
+    let _lock = TestLock::acquire();
+    let mut cluster = Cluster::plan(&[3]);
+    cluster.detect_addresses();
+    cluster.hide_behind_routers();
+    assert_survives_losing_the_seed(cluster);
+}

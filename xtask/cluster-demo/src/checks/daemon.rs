@@ -1,0 +1,233 @@
+//! The Docker daemon that the demo's workers use: the machine's own, or else a private one that runs for the
+//! duration of the demo. In both cases the demo removes its containers and image afterwards.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use bollard::query_parameters::{
+    ListContainersOptionsBuilder, RemoveContainerOptionsBuilder, RemoveImageOptionsBuilder,
+};
+use bollard::{API_DEFAULT_VERSION, Docker as Api};
+use phalanx::{Entropy, SystemEntropy};
+use tempfile::TempDir;
+use tokio::time::{interval, timeout};
+
+use super::archive;
+use crate::protocol::{DockerAccess, IMAGE};
+
+/// The default socket of the Docker daemon.
+const DEFAULT_SOCKET: &str = "/var/run/docker.sock";
+
+/// The timeout of API requests in seconds, the timeout for a private daemon to start, and the interval at
+/// which it is polled.
+const API_TIMEOUT_S: u64 = 60;
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+const START_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The labels that the Docker driver sets on containers.
+const CLUSTER_LABEL: &str = "phalanx.cluster";
+const WORKER_LABEL: &str = "phalanx.worker";
+
+/// The advice in errors about a missing daemon.
+const ADVICE: &str = "start a Docker daemon and set DOCKER_HOST=unix://… to its socket, or run the demo as root with the \
+     Debian packages docker.io and busybox-static installed";
+
+/// A connection to the Docker daemon, and the demo's image archive.
+pub(crate) struct Daemon {
+    api: Api,
+    access: DockerAccess,
+    archive: PathBuf,
+    /// The private daemon, if the demo started one. Dropping it stops the daemon.
+    private: Option<PrivateDaemon>,
+}
+
+impl Daemon {
+    /// Builds the image archive in `directory`, and connects to a daemon, starting a private one if
+    /// necessary.
+    ///
+    /// # Errors
+    /// Fails if busybox or a daemon is not available, with a message that says what to install.
+    pub(crate) async fn find(directory: &Path) -> Result<Self, String> {
+        let image = archive::make(IMAGE)?;
+        let archive = directory.join("image.tar");
+        fs::write(&archive, image).map_err(|error| format!("cannot write {}: {error}", archive.display()))?;
+        let (api, socket, private) = match std::env::var("DOCKER_HOST") {
+            Ok(host) => {
+                let path = host.strip_prefix("unix://").ok_or_else(|| {
+                    format!("DOCKER_HOST is {host}, but the Docker driver needs a Unix socket: {ADVICE}")
+                })?;
+                let api = connect(Path::new(path)).await;
+                (
+                    api.ok_or_else(|| format!("cannot connect to a Docker daemon at {host}: {ADVICE}"))?,
+                    path.into(),
+                    None,
+                )
+            }
+            Err(_) => match connect(Path::new(DEFAULT_SOCKET)).await {
+                Some(api) => (api, DEFAULT_SOCKET.into(), None),
+                None => {
+                    let private = PrivateDaemon::start()?;
+                    let (api, private) = private.wait_until_ready().await?;
+                    (api, private.socket(), Some(private))
+                }
+            },
+        };
+        let label = format!("demo-{:016x}", SystemEntropy::new().bits64());
+        Ok(Self { api, access: DockerAccess { socket, label }, archive, private })
+    }
+
+    /// Returns the settings that a worker needs to use the daemon.
+    pub(crate) fn access(&self) -> DockerAccess {
+        self.access.clone()
+    }
+
+    /// Returns the path of the image archive.
+    pub(crate) fn archive(&self) -> PathBuf {
+        self.archive.clone()
+    }
+
+    /// Returns whether the demo started this daemon itself.
+    pub(crate) fn is_private(&self) -> bool {
+        self.private.is_some()
+    }
+
+    /// Removes the demo's containers and image. Returns the number of containers that were left, by worker.
+    ///
+    /// # Errors
+    /// Returns the daemon's error message. Containers or the image may then remain.
+    pub(crate) async fn clear(&self) -> Result<BTreeMap<String, u64>, String> {
+        let message = |error: bollard::errors::Error| error.to_string();
+        let label = format!("{CLUSTER_LABEL}={}", self.access.label);
+        let filters = [("label".to_owned(), vec![label])].into();
+        let options = ListContainersOptionsBuilder::new().all(true).filters(&filters).build();
+        let listed = self.api.list_containers(Some(options)).await.map_err(message)?;
+        let mut found: BTreeMap<String, u64> = BTreeMap::new();
+        for container in listed {
+            let worker = container.labels.and_then(|mut labels| labels.remove(WORKER_LABEL));
+            *found.entry(worker.unwrap_or_default()).or_default() += 1;
+            let options = RemoveContainerOptionsBuilder::new().force(true).v(true).build();
+            self.api
+                .remove_container(&container.id.unwrap_or_default(), Some(options))
+                .await
+                .map_err(message)?;
+        }
+        let options = RemoveImageOptionsBuilder::new().force(true).build();
+        match self.api.remove_image(IMAGE, Some(options), None).await {
+            // A 404 means that the image was never loaded.
+            Err(bollard::errors::Error::DockerResponseServerError { status_code: 404, .. }) | Ok(_) => {
+                Ok(found)
+            }
+            Err(error) => Err(message(error)),
+        }
+    }
+}
+
+/// Connects to the daemon at `socket`. Returns `None` if it does not respond.
+async fn connect(socket: &Path) -> Option<Api> {
+    let api = Api::connect_with_unix(&socket.to_string_lossy(), API_TIMEOUT_S, API_DEFAULT_VERSION).ok()?;
+    let api = api.negotiate_version().await.ok()?;
+    api.ping().await.ok().map(|_| api)
+}
+
+/// A Docker daemon that the demo started, with networking disabled and its own temporary directory.
+struct PrivateDaemon {
+    directory: TempDir,
+    process: Child,
+}
+
+impl PrivateDaemon {
+    fn start() -> Result<Self, String> {
+        let absent = |error: std::io::Error| {
+            format!("no Docker daemon is running, and starting one failed ({error}): {ADVICE}")
+        };
+        if !rustix::process::geteuid().is_root() {
+            return Err(format!("cannot connect to a Docker daemon at {DEFAULT_SOCKET}: {ADVICE}"));
+        }
+        // Keep the name short, because a socket path is limited to about a hundred bytes.
+        let directory = tempfile::Builder::new().prefix("pd-").tempdir().map_err(absent)?;
+        let path = |name: &str| directory.path().join(name);
+        fs::write(path("daemon.json"), "{}").map_err(absent)?;
+        let log = File::create(path("log")).map_err(absent)?;
+        // With `--pdeathsig`, the kernel stops the daemon when the spawning thread, the demo's main thread,
+        // exits for any reason.
+        let mut command = Command::new("setpriv");
+        command.args(["--pdeathsig", "TERM", "dockerd", "--bridge=none", "--iptables=false"]);
+        command.args([
+            "--ip6tables=false",
+            "--ip-masq=false",
+            "--storage-driver=vfs",
+            "--shutdown-timeout=1",
+        ]);
+        for (option, name) in [
+            ("--config-file", "daemon.json"),
+            ("--data-root", "data"),
+            ("--exec-root", "exec"),
+            ("--pidfile", "pid"),
+        ] {
+            command.arg(option).arg(path(name));
+        }
+        command.arg(format!("--host=unix://{}", path("docker.sock").display()));
+        command.stdin(Stdio::null()).stdout(log.try_clone().map_err(absent)?).stderr(log);
+        let process = command.spawn().map_err(absent)?;
+        Ok(Self { directory, process })
+    }
+
+    fn socket(&self) -> PathBuf {
+        self.directory.path().join("docker.sock")
+    }
+
+    /// Waits until the daemon accepts API requests.
+    async fn wait_until_ready(mut self) -> Result<(Api, Self), String> {
+        let answered = timeout(START_TIMEOUT, async {
+            let mut ticks = interval(START_INTERVAL);
+            loop {
+                ticks.tick().await;
+                if let Ok(Some(_)) = self.process.try_wait() {
+                    return None;
+                }
+                if let Some(api) = connect(&self.socket()).await {
+                    return Some(api);
+                }
+            }
+        });
+        match answered.await {
+            Ok(Some(api)) => Ok((api, self)),
+            Ok(None) => {
+                Err(format!("the demo's private Docker daemon exited ({}): {ADVICE}", self.last_log_line()))
+            }
+            Err(_) => Err(format!(
+                "the demo's private Docker daemon did not respond in time ({})",
+                self.last_log_line()
+            )),
+        }
+    }
+
+    fn last_log_line(&self) -> String {
+        let log = fs::read_to_string(self.directory.path().join("log")).unwrap_or_default();
+        log.lines().last().unwrap_or("its log is empty").to_owned()
+    }
+}
+
+impl Drop for PrivateDaemon {
+    /// Stops the daemon and waits for it to exit. This blocks for about a second, but the demo has finished
+    /// by then.
+    fn drop(&mut self) {
+        if let Some(process) = i32::try_from(self.process.id()).ok().and_then(rustix::process::Pid::from_raw)
+            && let Ok(None) = self.process.try_wait()
+        {
+            let _ = rustix::process::kill_process(process, rustix::process::Signal::TERM);
+            let _ = self.process.wait();
+        }
+        // The daemon leaves a network namespace mounted, which would prevent removing the directory.
+        let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
+        let directory = self.directory.path().to_string_lossy();
+        for mount in mounts.lines().filter_map(|line| line.split(' ').nth(1)) {
+            if mount.starts_with(&*directory) {
+                let _ = Command::new("umount").args(["--lazy", mount]).status();
+            }
+        }
+    }
+}

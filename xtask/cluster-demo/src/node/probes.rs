@@ -1,0 +1,80 @@
+//! The small requests that each control node continuously sends to the workers.
+//!
+//! Requests are sent at a fixed rate, without waiting for earlier responses. Otherwise one unresponsive
+//! worker would hide the latency of the others, and the requests that were due in the meantime would not be
+//! counted.
+
+use std::time::Duration;
+
+use phalanx::{CallError, CallOptions, Control, NodeId, Ownership, Reason};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, MissedTickBehavior, interval};
+
+use super::digest::Digest;
+use super::parent::notify;
+use crate::protocol::Notice;
+
+/// The interval between a control node's requests.
+const REQUEST_INTERVAL: Duration = Duration::from_millis(20);
+/// The deadline of each request.
+const REQUEST_DEADLINE: Duration = Duration::from_secs(5);
+/// The interval between latency reports to the parent.
+const REPORT_INTERVAL: Duration = Duration::from_millis(250);
+/// The maximum number of requests in flight. Slightly more than are sent within one deadline.
+const IN_FLIGHT_MAX: usize = 300;
+
+/// The result of one request: its latency in microseconds, or the target worker and the error.
+type ProbeResult = Result<u64, (NodeId, CallError<String>)>;
+
+/// Sends requests to the workers in turn, and reports the latencies to the parent. Runs until it is aborted.
+///
+/// Starts once this node owns partitions. Before that, the node knows no workers, so its failures would say
+/// nothing about the cluster.
+pub(crate) async fn probe_workers(control: Control, workers: watch::Receiver<Vec<NodeId>>) {
+    let owns = |seen: &Ownership| seen.placement().owner_nodes().contains(control.id());
+    if control.ownership().wait_for(owns).await.is_err() {
+        return;
+    }
+    let mut ticks = interval(REQUEST_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    let mut reports = interval(REPORT_INTERVAL);
+    let (mut in_flight, mut latencies_us, mut turn) = (JoinSet::new(), Vec::new(), 0_u64);
+    loop {
+        tokio::select! {
+            biased;
+            _ = reports.tick() => if !latencies_us.is_empty() {
+                notify(&Notice::Asked { latencies_us: std::mem::take(&mut latencies_us) });
+            },
+            Some(answer) = in_flight.join_next() => match answer {
+                Ok(Ok(latency_us)) => latencies_us.push(latency_us),
+                Ok(Err((worker, error))) => report_failure(&worker, &error),
+                Err(_) => {}
+            },
+            _ = ticks.tick(), if in_flight.len() < IN_FLIGHT_MAX => {
+                turn += 1;
+                let workers = workers.borrow();
+                if let Some(worker) = workers.get(turn as usize % workers.len().max(1)) {
+                    in_flight.spawn(probe(control.clone(), worker.clone(), turn));
+                }
+            }
+        }
+    }
+}
+
+async fn probe(control: Control, worker: NodeId, number: u64) -> ProbeResult {
+    let options = CallOptions { deadline: REQUEST_DEADLINE, ..CallOptions::default() };
+    let begun = Instant::now();
+    match control.worker(&worker).with(options).request::<Digest>(number).await {
+        Ok(answer) if answer == number => {
+            Ok(u64::try_from((Instant::now() - begun).as_micros()).unwrap_or(u64::MAX))
+        }
+        Ok(answer) => Err((worker, CallError::Failed(format!("expected reply {number}, got {answer}")))),
+        Err(error) => Err((worker, error)),
+    }
+}
+
+fn report_failure(worker: &NodeId, error: &CallError<String>) {
+    let not_connected = error.reason() == Some(&Reason::NotConnected);
+    notify(&Notice::Unanswered { worker: worker.to_string(), reason: error.to_string(), not_connected });
+}
