@@ -39,7 +39,8 @@ pub trait Discover: Send + Sync + 'static {
     /// partial failure, return `Ok` with the candidates that were found. Must be cancellation safe: the
     /// caller cancels a lookup by dropping the future.
     ///
-    /// # Errors Returns [`DiscoverError`] if a failure left no candidates. The caller keeps its previous
+    /// # Errors
+    /// Returns [`DiscoverError`] if a failure left no candidates. The caller keeps its previous
     /// candidates and retries.
     fn find(
         &self,
@@ -57,7 +58,8 @@ pub trait Discover: Send + Sync + 'static {
     /// removes it. Returns immediately if the strategy only supports lookups. If the future is dropped, the
     /// announcement is left to expire.
     ///
-    /// # Errors Returns [`DiscoverError`] if the announcement cannot be published now. The caller retries.
+    /// # Errors
+    /// Returns [`DiscoverError`] if the announcement cannot be published now. The caller retries.
     fn announce(
         &self,
         context: &DiscoverContext,

@@ -73,7 +73,8 @@ impl StaticPeers {
 
     /// Parses a list of addresses separated by commas or white space. An empty string gives an empty list.
     ///
-    /// # Errors Returns [`PeersError`] if an address is invalid or there are too many.
+    /// # Errors
+    /// Returns [`PeersError`] if an address is invalid or there are too many.
     pub fn parse(text: &str) -> Result<Self, PeersError> {
         let mut addresses = Vec::new();
         let texts = text.split(|c: char| c == ',' || c.is_whitespace()).filter(|text| !text.is_empty());

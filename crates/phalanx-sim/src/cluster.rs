@@ -1,12 +1,14 @@
 //! The handle through which a scenario accesses the simulated nodes and injects faults.
 
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use phalanx::{Control, Worker};
-use phalanx_base::{Boot, Work};
+use futures_util::future::join_all;
+use phalanx::{Control, NodeId, Worker};
+use phalanx_base::{Boot, Role, Work};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
@@ -14,7 +16,10 @@ use crate::faults::{Episode, Fault, inject};
 use crate::history::{Entry, History};
 use crate::job_entry::JOBS_RUNNING_WITHIN;
 use crate::operators::Operators;
-use crate::prober::{Changes, Subscribers, Writes, check_changes, check_data, check_topics};
+use crate::prober::{
+    Change, Changes, Subscribers, Writes, check_changes, check_data, check_recovered_state, check_topics,
+    is_ready,
+};
 use crate::properties::name;
 use crate::sampler::{disagreement, job_mismatch, misplaced};
 use crate::sim::Sim;
@@ -275,6 +280,71 @@ impl Cluster {
                 return self.world.history.violated(property, misplaced);
             }
             sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+// Stops and restarts a whole cluster.
+
+/// Time within which a change that a control node accepted is persisted on at least one control node, given a
+/// writable disk.
+const STORED_WITHIN: Duration = Duration::from_secs(10);
+
+/// Time that a restarted control node may take to become ready.
+const READY_WITHIN: Duration = Duration::from_secs(120);
+
+/// Interval between checks of whether a restarted control node is ready.
+const READY_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The way all nodes stop in [`Cluster::blackout`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Blackout {
+    /// All nodes shut down gracefully at the same moment.
+    Leave,
+    /// All processes are killed at the same moment, as in a power failure.
+    Crash,
+}
+
+impl Cluster {
+    /// Stops all nodes at once and restarts them after `length`. Returns when every control node is ready.
+    ///
+    /// In a [supervised](crate::Sim::supervised) cluster, also checks that each control node still has the
+    /// changes that were confirmed before the stop.
+    pub async fn blackout(&self, how: Blackout, length: Duration) {
+        let margin = if how == Blackout::Leave { Duration::ZERO } else { STORED_WITHIN };
+        let confirmed = self.changes.confirmed_by(self.elapsed().saturating_sub(margin));
+        let before: Vec<_> = self.world.controls().into_iter().map(|(process, _)| process.boot).collect();
+        let stops = self.world.machines.keys().map(|node| {
+            let node = node.clone();
+            let fault = match how {
+                Blackout::Leave => Fault::Leave { node },
+                Blackout::Crash => Fault::Crash { node, silent: false, wipe: false },
+            };
+            self.during(fault, length)
+        });
+        join_all(stops).await;
+        let controls = self.world.machines.iter().filter(|(_, machine)| machine.role == Role::Control);
+        let starts = controls.map(|(name, _)| async {
+            let ready = async {
+                loop {
+                    let control = self.control_named(name).filter(|control| !before.contains(control.boot()));
+                    if let Some(control) = control.filter(is_ready) {
+                        return control;
+                    }
+                    sleep(READY_POLL_INTERVAL).await;
+                }
+            };
+            if let Ok(control) = timeout(READY_WITHIN, ready).await {
+                self.check_restarted(&control, &confirmed).await;
+            }
+        });
+        join_all(starts).await;
+    }
+
+    async fn check_restarted(&self, control: &Control, confirmed: &BTreeMap<NodeId, Change>) {
+        if self.is_supervised() {
+            check_recovered_state(self, control, confirmed).await;
         }
     }
 }

@@ -1,6 +1,5 @@
 #![doc = include_str!("../README.md")]
 
-mod blackout;
 mod cluster;
 mod faults;
 mod history;
@@ -10,7 +9,6 @@ mod operators;
 mod prober;
 pub mod properties;
 mod report;
-mod run;
 mod sampler;
 mod sim;
 mod topic_entry;
@@ -19,7 +17,7 @@ mod world;
 
 pub use phalanx::Config;
 
-pub use blackout::Blackout;
+pub use self::cluster::Blackout;
 pub use cluster::Cluster;
 pub use faults::{Class, Episode, Fault, Faults};
 pub use history::{End, Entry, History, Violation};

@@ -4,7 +4,6 @@ mod action;
 mod backoff;
 mod capacity;
 mod check_history;
-mod conflict;
 mod end;
 mod event;
 mod health;
@@ -28,7 +27,6 @@ mod spec;
 mod state;
 mod supervisor;
 mod text;
-mod waits;
 
 pub use action::Action;
 pub use check_history::HEALTH_PAUSE;

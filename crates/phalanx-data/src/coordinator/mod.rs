@@ -7,16 +7,15 @@
 
 mod chooser;
 mod inventory;
-mod placement;
-mod rebalance;
-mod repair;
 mod tally;
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use phalanx_base::{Labels, NodeId, NodeStatus};
 
+use self::chooser::WorkerChooser;
 use crate::name::SetName;
 use crate::policy::Policy;
 use crate::replica_set::{Orders, Places, PlacesNumber, ReplicaState};
@@ -223,7 +222,7 @@ impl Keeper {
         }
         let mut steps = Vec::new();
         let mut chooser = chooser::WorkerChooser::new(self, policy, shard_configs, seed);
-        let mut budget = rebalance::Budget::new(now, self.rebalanced_until, shard_configs);
+        let mut budget = Budget::new(now, self.rebalanced_until, shard_configs);
         for (shard, shard_config) in Part::all().zip(shard_configs) {
             let shard_id = PartOf { set: set.clone(), part: shard };
             let known = self.newest(&shard_id, shard_config);
@@ -358,3 +357,286 @@ impl Keeper {
 
 #[cfg(test)]
 mod tests;
+
+// Decides which workers should hold the replicas of a shard.
+impl Keeper {
+    /// Returns the replica set that a shard should have, which is the current one if that is acceptable.
+    fn plan_replica_set(
+        &self,
+        now: Instant,
+        shard_id: &PartOf,
+        policy: &Policy,
+        known: &Orders,
+        may_replace: bool,
+        chooser: &mut WorkerChooser<'_>,
+    ) -> Places {
+        let replica_set = &known.places;
+        if policy.is_removed && replica_set.present.is_empty() {
+            // The set is about to be created again, and its shards must still count as new then.
+            return replica_set.clone();
+        }
+        let replace_after = Duration::from_millis(policy.replace_after_ms);
+        let is_lost = |worker: &NodeId| {
+            !self.is_reachable(worker) && may_replace && self.unreachable_for(now, worker) >= replace_after
+        };
+        // Without a filled replica to copy from, new replicas would only hide that the shard is unavailable.
+        let is_stranded = replica_set.readers().next().is_some()
+            && !replica_set.readers().any(|it| self.is_filled(shard_id, it));
+        let present = match policy.is_removed || is_stranded {
+            true => replica_set.present.clone(),
+            false => self.members(shard_id, policy, replica_set, is_lost, chooser),
+        };
+        let mut former: BTreeSet<NodeId> = replica_set.former.union(&replica_set.present).cloned().collect();
+        // Include replicas that the replica set no longer names, such as one on a worker that was unreachable
+        // for a long time.
+        former.extend(self.replicas(shard_id).map(|(worker, ..)| worker.clone()));
+        former.retain(|worker| {
+            let is_released = self
+                .released
+                .get(&(shard_id.clone(), worker.clone()))
+                .is_some_and(|number| *number >= replica_set.number);
+            let is_evicted = is_lost(worker) && self.is_dispensable(shard_id, policy, replica_set, worker);
+            !present.contains(worker) && !is_released && !is_evicted
+        });
+        match present == replica_set.present && former == replica_set.former {
+            true => replica_set.clone(),
+            false => replica_set.next(chooser.next_random(), present, &former),
+        }
+    }
+
+    /// Whether every write that a lost former replica acknowledged is certain to be on a reachable replica.
+    fn is_dispensable(
+        &self,
+        shard_id: &PartOf,
+        policy: &Policy,
+        replica_set: &Places,
+        lost: &NodeId,
+    ) -> bool {
+        if !replica_set.former.contains(lost) {
+            return false;
+        }
+        if policy.is_removed {
+            return true;
+        }
+        let filling = replica_set.present.iter().filter(|worker| self.is_filling(shard_id, worker)).count();
+        if filling == 0 {
+            return self.are_equal(shard_id, &replica_set.present);
+        }
+        // Each former replica accounts for one new, filling replica. Any further one has lost its disk.
+        let replaced = replica_set.former.iter().filter(|worker| !self.is_filling(shard_id, worker)).count();
+        let unreachable = replica_set.readers().filter(|worker| !self.is_reachable(worker)).count();
+        unreachable + filling.saturating_sub(replaced) < policy.needed()
+    }
+
+    /// Returns the workers that should accept writes: the members that can stay, plus replacements for the
+    /// others where available.
+    fn members(
+        &self,
+        shard_id: &PartOf,
+        policy: &Policy,
+        replica_set: &Places,
+        is_lost: impl Fn(&NodeId) -> bool,
+        chooser: &mut WorkerChooser<'_>,
+    ) -> BTreeSet<NodeId> {
+        // A filling replica uses up the read quorum's slack. So the replica count grows by one at a time, and
+        // nothing moves voluntarily while an unreachable worker may still return.
+        let is_filling = replica_set.present.iter().any(|worker| self.is_filling(shard_id, worker));
+        let is_waiting =
+            replica_set.present.iter().any(|worker| !self.is_reachable(worker) && !is_lost(worker));
+        let replicas = match replica_set.present.len() {
+            0 => usize::from(policy.copies),
+            count => usize::from(policy.copies).min(count + usize::from(!is_filling && !is_waiting)),
+        };
+        let leaves = |worker: &NodeId| {
+            let is_drained = |worker: &DataWorker| {
+                !worker.status.takes_tasks() && worker.labels.item(Labels::DRAINING).is_some()
+            };
+            let is_leaving = self.workers.get(worker).is_some_and(is_drained);
+            let moves =
+                is_leaving || policy.avoided.contains(worker) || self.lacks_capacity(shard_id, worker);
+            is_lost(worker) || (moves && !is_waiting)
+        };
+        let mut staying: Vec<&NodeId> = replica_set.present.iter().filter(|worker| !leaves(worker)).collect();
+        staying.sort_by_key(|worker| (!self.is_filled(shard_id, worker), self.damaged(shard_id, worker) > 0));
+        let mut members: BTreeSet<NodeId> = staying.into_iter().take(replicas).cloned().collect();
+        let bytes = self.fullest(shard_id).disk_bytes();
+        while members.len() < replicas {
+            let Some(chosen) = chooser.next(&members, bytes) else { break };
+            members.insert(chosen);
+        }
+        // Without a replacement, keep a leaving worker rather than lose a replica, and prefer a reachable
+        // one.
+        let mut rest: Vec<NodeId> = replica_set.present.difference(&members).cloned().collect();
+        rest.sort_by_key(|worker| !self.is_reachable(worker));
+        let missing = replicas.saturating_sub(members.len());
+        members.extend(rest.into_iter().take(missing));
+        members
+    }
+}
+
+// Plans which replicas to fill, heal, synchronize and release.
+impl Keeper {
+    /// Adds steps that set the state of the replicas that join a replica set. A worker may still have a mark
+    /// from an earlier membership.
+    fn mark_joining(&self, shard_id: &PartOf, before: &Places, after: &Places, steps: &mut Vec<Step>) {
+        let filled = before.readers().next().is_none();
+        let joining = after.present.iter().filter(|worker| before.readers().all(|holder| holder != *worker));
+        let changing = joining.filter(|worker| filled || !self.is_filling(shard_id, worker));
+        steps.extend(changing.map(|worker| Step::Mark {
+            of: shard_id.clone(),
+            worker: worker.clone(),
+            filled,
+        }));
+    }
+
+    /// Plans the repair of a shard whose replica set stays as it is.
+    fn repair(&self, shard_id: &PartOf, replica_set: &Places, is_removed: bool, steps: &mut Vec<Step>) {
+        let mut reachable: Vec<&NodeId> =
+            replica_set.readers().filter(|worker| self.is_reachable(worker)).collect();
+        reachable.sort_by_key(|worker| Reverse(self.size(shard_id, worker).map(|size| size.entries)));
+        let has_source = reachable.iter().any(|worker| self.is_filled(shard_id, worker));
+        let are_all_reachable = reachable.len() == replica_set.readers().count();
+        let mut receivers = Vec::new();
+        for to in reachable.iter().copied().filter(|worker| replica_set.present.contains(*worker)) {
+            let from: Vec<NodeId> =
+                reachable.iter().copied().filter(|worker| *worker != to).cloned().collect();
+            if let Some(from) = from.first().filter(|_| self.damaged(shard_id, to) > 0)
+                && !phalanx_base::planted!("data-damage-stays")
+            {
+                steps.push(Step::Heal { of: shard_id.clone(), from: from.clone(), to: to.clone() });
+            }
+            let can_finish = match self.state(shard_id, to) {
+                // A write that this replica lost may survive on any one of the others, so all must be
+                // reachable.
+                Some(ReplicaState::Filling) => has_source && are_all_reachable,
+                Some(ReplicaState::Restarted) => !is_removed,
+                _ => false,
+            };
+            if can_finish {
+                steps.push(Step::Fill { of: shard_id.clone(), from, to: to.clone() });
+                receivers.push(to);
+            }
+        }
+        let syncs = self.converge(shard_id, replica_set).into_iter();
+        steps.extend(syncs.filter(|step| !matches!(step, Step::Give { to, .. } if receivers.contains(&to))));
+    }
+
+    /// Plans the steps that make the current replicas equal, and that release former replicas with nothing
+    /// left to contribute.
+    fn converge(&self, shard_id: &PartOf, replica_set: &Places) -> Vec<Step> {
+        let sync = |from: &NodeId, to: &NodeId| Step::Give {
+            of: shard_id.clone(),
+            from: from.clone(),
+            to: to.clone(),
+        };
+        let mut steps = Vec::new();
+        let sizes: Vec<(&NodeId, Size)> = replica_set
+            .present
+            .iter()
+            .filter_map(|worker| Some((worker, self.size(shard_id, worker)?)))
+            .collect();
+        let Some((fullest, most)) = sizes.iter().max_by_key(|(_, size)| size.entries) else { return steps };
+        let mut others =
+            sizes.iter().filter(|(_, size)| size.sum != most.sum).map(|(other, _)| other).peekable();
+        // The fullest replica may lack an overwrite, which adds no entry.
+        steps.extend(others.peek().map(|other| sync(other, fullest)));
+        steps.extend(others.map(|other| sync(fullest, other)));
+        let are_healthy = replica_set
+            .present
+            .iter()
+            .all(|it| self.is_filled(shard_id, it) && self.damaged(shard_id, it) == 0);
+        for former in replica_set.former.iter().filter(|former| self.is_reachable(former)) {
+            let lacks = |to: &&NodeId| !self.has_all_of(shard_id, replica_set, former, to);
+            let lacking: Vec<&NodeId> = replica_set.present.iter().filter(lacks).collect();
+            if lacking.is_empty() && are_healthy {
+                steps.push(Step::Release { of: shard_id.clone(), worker: former.clone() });
+            }
+            // The others get the entries from the first receiver.
+            let to = if lacking.contains(fullest) { fullest } else { lacking.first().unwrap_or(fullest) };
+            steps.extend((self.is_reachable(to) && !lacking.is_empty()).then(|| sync(former, to)));
+        }
+        steps
+    }
+
+    /// Whether the current replica `to` is known to have all entries of a former replica: it was compared
+    /// with the former one directly, or was later equal to a replica that was. The polling round after a
+    /// comparison may have started before the comparison ended, so only later rounds count.
+    fn has_all_of(&self, shard_id: &PartOf, replica_set: &Places, former: &NodeId, to: &NodeId) -> bool {
+        replica_set.present.iter().any(|compared| {
+            let key = (shard_id.clone(), former.clone(), compared.clone());
+            let Some((number, round)) = self.empty_syncs.get(&key) else { return false };
+            let is_equal = || {
+                let [one, other] =
+                    [compared, to].map(|worker| self.size(shard_id, worker).map(|size| size.sum));
+                *round + 1 < self.rounds && one.is_some() && one == other
+            };
+            *number == replica_set.number && (compared == to || is_equal())
+        })
+    }
+}
+
+// Moves replicas of healthy shards to satisfy the selector and the spread, and to give new workers their share.
+
+/// Rebalancing starts no move while this many shards of the set are moving.
+const MOVING_MAX: usize = 16;
+
+/// The average rate at which one control node starts rebalancing moves, over all its sets.
+const BYTES_PER_SECOND: u64 = 32 << 20;
+
+/// How far ahead of the rate limit moves may start. This covers the interval between two polling rounds.
+const BURST: Duration = Duration::from_secs(10);
+
+/// The amount of rebalancing that may still start in this round.
+struct Budget {
+    shards: usize,
+    limit: Instant,
+    /// The time until which moves have used up the rate.
+    until: Instant,
+}
+
+impl Budget {
+    fn new(now: Instant, until: Option<Instant>, shard_configs: &[Orders]) -> Self {
+        let moving =
+            shard_configs.iter().filter(|shard_config| !shard_config.places.former.is_empty()).count();
+        let until = until.map_or(now, |until| until.max(now));
+        Self { shards: MOVING_MAX.saturating_sub(moving), limit: now + BURST, until }
+    }
+
+    fn spend(&mut self, bytes: u64) {
+        self.shards -= 1;
+        self.until += Duration::from_millis(bytes / (BYTES_PER_SECOND / 1_000));
+    }
+}
+
+impl Keeper {
+    /// Returns a better replica set for a shard, if there is one and the budget allows the move.
+    fn rebalanced(
+        &self,
+        shard_id: &PartOf,
+        policy: &Policy,
+        replica_set: &Places,
+        chooser: &mut WorkerChooser<'_>,
+        budget: &mut Budget,
+    ) -> Option<Places> {
+        let is_healthy =
+            |worker: &NodeId| self.is_filled(shard_id, worker) && self.damaged(shard_id, worker) == 0;
+        let is_settled = replica_set.former.is_empty() && replica_set.present.iter().all(is_healthy);
+        if policy.is_removed || budget.shards == 0 || budget.until > budget.limit || !is_settled {
+            return None;
+        }
+        let (bytes, mut present) = (self.fullest(shard_id).disk_bytes(), replica_set.present.clone());
+        // Relieving the busiest worker first avoids a second move to even out the shares.
+        let mut holders: Vec<&NodeId> = replica_set.present.iter().collect();
+        holders.sort_by_key(|worker| Reverse(chooser.share(worker)));
+        for worker in holders {
+            present.remove(worker);
+            let better = chooser.better(worker, &present, &replica_set.present, bytes);
+            present.insert(better.unwrap_or_else(|| worker.clone()));
+        }
+        let moves = present.difference(&replica_set.present).count() as u64;
+        (moves > 0).then(|| {
+            budget.spend(bytes.saturating_mul(moves));
+            replica_set.next(chooser.next_random(), present, &replica_set.present)
+        })
+    }
+}

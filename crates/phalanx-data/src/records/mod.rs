@@ -10,7 +10,6 @@ mod catch_up;
 mod engine;
 mod insert;
 mod query;
-mod query_plan;
 mod server;
 #[cfg(test)]
 mod tests;

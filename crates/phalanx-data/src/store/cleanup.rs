@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering::SeqCst;
 use phalanx_base::NodeId;
 use redb::ReadableTable;
 
-use super::former::{DELETE_BATCH_MAX, FORMER_RETENTION_MS};
 use super::tables::REPLICAS;
+use super::write::{DELETE_BATCH_MAX, FORMER_RETENTION_MS};
 use super::write::{IndexUpdate, decoded};
 use super::{DbResult, ReplicaStore, ReplicaStoreError, io_error};
 use crate::entry::{Entry, What};

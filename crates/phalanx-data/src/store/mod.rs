@@ -7,7 +7,6 @@
 mod chunks;
 mod cleanup;
 mod error;
-mod former;
 mod index;
 mod index_file;
 mod objects;
@@ -22,7 +21,6 @@ mod space;
 mod states;
 mod sums;
 mod tables;
-mod transaction;
 mod write;
 
 use std::collections::BTreeMap;

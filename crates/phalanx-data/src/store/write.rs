@@ -1,19 +1,20 @@
 //! Writes to a replica store, and the resolution of conflicting writes.
 
 use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{MutexGuard, PoisonError};
 
 use blake3::hazmat::ChainingValue;
 use phalanx_base::NodeId;
-use redb::ReadableTable;
+use redb::{Database, ReadableTable, ReadableTableMetadata};
 
 use super::objects::{Content, Placed};
 use super::size::Size;
-use super::tables::Tables;
+use super::tables::{FILE_BYTES, FREED_BYTES, Tables};
 use super::{DbResult, ENTRY_OVERHEAD_BYTES, ReplicaStore, ReplicaStoreError, io_error};
-use crate::entry::{Entry, What, first_half};
-use crate::name::ObjectName;
+use crate::entry::{Entry, SMALL_BYTES_MAX, What, first_half};
+use crate::name::{ObjectName, SetName};
 use crate::replica_set::Orders;
-use crate::shard::PartOf;
+use crate::shard::{Part, PartOf};
 use crate::timestamp::Stamp;
 
 /// A write of one entry to a replica, from a client or from repair.
@@ -321,6 +322,201 @@ impl IndexUpdate<'_, '_> {
         change(&mut after);
         self.tables.sizes.insert(key, after.row())?;
         self.used = self.used.saturating_sub(before.disk_bytes()).saturating_add(after.disk_bytes());
+        Ok(())
+    }
+}
+
+// Write transactions on the index, and the usage totals that they update.
+
+/// The index size from which every commit saves redb's allocator state. Saving costs a second sync, but
+/// without it redb reads the whole index after a crash. A smaller index saves the state when writes pause.
+const ALWAYS_SAVE_BYTES: u64 = 1 << 30;
+
+type Change<'c, T> = &'c dyn Fn(&mut IndexUpdate<'_, '_>) -> DbResult<T>;
+
+impl ReplicaStore {
+    /// Takes the writer lock, which is held from placing new files until the obsolete ones are deleted.
+    pub(super) fn writer(&self) -> Result<MutexGuard<'_, ()>, ReplicaStoreError> {
+        self.detect_vanished_index();
+        self.wait_for_index()?;
+        Ok(self.writer.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Takes the writer lock, runs `change` in a write transaction, and commits it durably.
+    pub(super) fn transact<T>(
+        &self,
+        now_ms: u64,
+        change: impl Fn(&mut IndexUpdate<'_, '_>) -> DbResult<T>,
+    ) -> Result<T, ReplicaStoreError> {
+        let _writer = self.writer()?;
+        self.apply_change(now_ms, 0, &change)
+    }
+
+    /// Runs a write transaction for a caller that holds the writer lock and has `placed` bytes of new files
+    /// on disk. If the disk is full, frees the reserve and retries.
+    pub(super) fn apply_change<T>(
+        &self,
+        now_ms: u64,
+        placed: u64,
+        apply_change: Change<'_, T>,
+    ) -> Result<T, ReplicaStoreError> {
+        let attempt = || {
+            self.with_index(|database| {
+                self.commit(database, (now_ms, self.limit(placed)), false, apply_change)
+            })
+        };
+        let (changed, obsolete_files) = match attempt() {
+            Err(error) if error.is_full() && self.free_emergency_space() => attempt(),
+            outcome => outcome,
+        }?;
+        self.remove_files(&obsolete_files);
+        Ok(changed)
+    }
+
+    /// Commits one transaction. Also returns the files that no version refers to any longer.
+    pub(super) fn commit<T>(
+        &self,
+        database: &Database,
+        (now_ms, bytes_max): (u64, u64),
+        saves_allocator: bool,
+        change: Change<'_, T>,
+    ) -> DbResult<(T, Vec<u128>)> {
+        let mut transaction = database.begin_write()?;
+        let (used, file_bytes) = (self.usage.used.load(SeqCst), self.usage.file_bytes.load(SeqCst));
+        let saves_allocator = saves_allocator || used.saturating_sub(file_bytes) >= ALWAYS_SAVE_BYTES;
+        transaction.set_quick_repair(saves_allocator);
+        if phalanx_base::planted!("data-not-synced") {
+            transaction.set_durability(redb::Durability::None)?;
+        }
+        let mut tables = Tables::open(&transaction)?;
+        let mut update = IndexUpdate {
+            tables: &mut tables,
+            now_ms,
+            used,
+            file_bytes,
+            freed: 0,
+            bytes_max,
+            obsolete_files: Vec::new(),
+        };
+        let changed = change(&mut update)?;
+        let IndexUpdate { used, file_bytes, freed, obsolete_files, .. } = update;
+        let freed = self.usage.freed.load(SeqCst).saturating_add(freed);
+        for (key, total) in [(FILE_BYTES, file_bytes.to_le_bytes()), (FREED_BYTES, freed.to_le_bytes())] {
+            if tables.meta.get(key)?.is_none_or(|stored| stored.value() != total) {
+                tables.meta.insert(key, total.as_slice())?;
+            }
+        }
+        let quarantined = tables.damaged.len()?;
+        drop(tables);
+        transaction.commit()?;
+        self.usage.used.store(used, SeqCst);
+        self.usage.file_bytes.store(file_bytes, SeqCst);
+        self.usage.freed.store(freed, SeqCst);
+        self.quarantined.store(quarantined, SeqCst);
+        match saves_allocator {
+            true => self.unsaved_commits.store(0, SeqCst),
+            false => drop(self.unsaved_commits.fetch_add(1, SeqCst)),
+        }
+        Ok((changed, obsolete_files))
+    }
+
+    /// Saves the allocator state if there was no commit since the previous call, which returned `previous`.
+    pub(crate) fn checkpoint_if_idle(&self, previous: u64) -> Result<u64, ReplicaStoreError> {
+        if previous > 0 && self.unsaved_commits.load(SeqCst) == previous {
+            let _writer = self.writer()?;
+            self.with_index(|database| self.commit(database, (0, 0), true, &|_| Ok(())))?;
+        }
+        Ok(self.unsaved_commits.load(SeqCst))
+    }
+}
+
+// Former versions: overwritten and removed objects are kept for a day, unless their space is needed.
+
+/// How long an overwritten or removed version is kept, in milliseconds.
+pub(super) const FORMER_RETENTION_MS: u64 = 24 * 60 * 60 * 1_000;
+
+/// The maximum number of deletions in one batch, so that cleanup does not block writers for long.
+pub(super) const DELETE_BATCH_MAX: usize = 1_000;
+
+impl IndexUpdate<'_, '_> {
+    /// Keeps a superseded entry as a former version. Tombstones are not kept, since they have no content to
+    /// restore.
+    pub(super) fn retire(&mut self, shard_id: &PartOf, name: &ObjectName, entry: &Entry) -> DbResult<()> {
+        if entry.what == What::Removed {
+            return Ok(());
+        }
+        let (set, shard, name, timestamp) =
+            (shard_id.set.as_str(), shard_id.part.number(), name.as_str(), entry.stamp);
+        let version = encoded(&(self.now_ms, entry));
+        self.tables.former.insert((set, shard, name, timestamp.ms, timestamp.lot), version.as_slice())?;
+        self.tables.former_times.insert((self.now_ms, set, shard, name, timestamp.ms, timestamp.lot), ())?;
+        self.resize(shard_id, |size| size.former_bytes += entry.bytes() + ENTRY_OVERHEAD_BYTES)
+    }
+
+    /// Deletes former versions, the oldest first, until `bytes` more bytes fit. Returns whether they fit.
+    pub(super) fn make_space(&mut self, bytes: u64) -> DbResult<bool> {
+        while self.used.saturating_add(bytes) > self.bytes_max {
+            if !self.evict_oldest(u64::MAX)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Deletes the oldest former version if it was superseded before `before_ms`. Returns whether one was
+    /// deleted.
+    pub(super) fn evict_oldest(&mut self, before_ms: u64) -> DbResult<bool> {
+        let oldest = self.tables.former_times.first()?.map(|(key, _)| {
+            let (since_ms, set, shard, name, ms, tiebreak) = key.value();
+            (since_ms, set.to_owned(), shard, name.to_owned(), Stamp { ms, lot: tiebreak })
+        });
+        let Some((since_ms, set, shard, name, timestamp)) = oldest.filter(|oldest| oldest.0 < before_ms)
+        else {
+            return Ok(false);
+        };
+        let corrupted =
+            || redb::Error::Corrupted("a former version has an invalid set name or shard number".to_owned());
+        let shard_id = PartOf {
+            set: SetName::new(&set).map_err(|_| corrupted())?,
+            part: Part::try_from(shard).map_err(|_| corrupted())?,
+        };
+        self.delete_version(&shard_id, &name, timestamp, since_ms)?;
+        Ok(true)
+    }
+
+    /// Deletes a former version and its content.
+    pub(super) fn delete_version(
+        &mut self,
+        shard_id: &PartOf,
+        name: &str,
+        timestamp: Stamp,
+        since_ms: u64,
+    ) -> DbResult<()> {
+        let (set, shard) = (shard_id.set.as_str(), shard_id.part.number());
+        self.tables.former_times.remove((since_ms, set, shard, name, timestamp.ms, timestamp.lot))?;
+        let version = self.tables.former.remove((set, shard, name, timestamp.ms, timestamp.lot))?;
+        let version = version.map(|version| decoded::<(u64, Entry)>(version.value())).transpose()?;
+        if let Some((_, entry)) = version {
+            self.drop_content(shard_id, name, &entry)?;
+            let bytes = entry.bytes() + ENTRY_OVERHEAD_BYTES;
+            self.resize(shard_id, |size| size.former_bytes = size.former_bytes.saturating_sub(bytes))?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the content of an entry that no table refers to any longer.
+    pub(super) fn drop_content(&mut self, shard_id: &PartOf, name: &str, entry: &Entry) -> DbResult<()> {
+        let id = content_id(shard_id, name, entry.stamp);
+        if entry.bytes() > SMALL_BYTES_MAX as u64 {
+            let bytes = self.tables.files.remove(id)?.map_or(0, |bytes| bytes.value());
+            self.file_bytes = self.file_bytes.saturating_sub(bytes);
+            self.drop_hashes(id, bytes)?;
+            self.obsolete_files.push(id);
+        } else {
+            self.tables.contents.remove(id)?;
+            self.freed += entry.bytes();
+        }
+        self.freed += ENTRY_OVERHEAD_BYTES;
         Ok(())
     }
 }

@@ -129,7 +129,8 @@ impl Etcd {
     /// Creates a strategy for the etcd cluster with these members, any of which may be used. Host names are
     /// resolved at each request.
     ///
-    /// # Errors Returns [`EtcdError::Endpoints`] if there are no endpoints or more than 16.
+    /// # Errors
+    /// Returns [`EtcdError::Endpoints`] if there are no endpoints or more than 16.
     pub fn new(endpoints: impl IntoIterator<Item = (Host, u16)>) -> Result<Self, EtcdError> {
         let endpoints: Vec<_> = endpoints.into_iter().take(ENDPOINTS_MAX + 1).collect();
         if !(1..=ENDPOINTS_MAX).contains(&endpoints.len()) {
@@ -154,7 +155,8 @@ impl Etcd {
 
     /// Sets the key prefix, which must be the same on all nodes. Defaults to `/phalanx`.
     ///
-    /// # Errors Returns [`EtcdError::Prefix`] unless the prefix starts with a slash and every segment is a
+    /// # Errors
+    /// Returns [`EtcdError::Prefix`] unless the prefix starts with a slash and every segment is a
     /// valid, non-empty name.
     pub fn prefix(self, prefix: &str) -> Result<Self, EtcdError> {
         key::check_prefix(prefix)?;

@@ -99,7 +99,8 @@ pub struct Kubernetes {
 impl Kubernetes {
     /// Creates a strategy for the Pods behind a Service, which may be headless.
     ///
-    /// # Errors Returns [`KubernetesError::Name`] if `name` is not a valid Service name.
+    /// # Errors
+    /// Returns [`KubernetesError::Name`] if `name` is not a valid Service name.
     pub fn service(name: &str) -> Result<Self, KubernetesError> {
         check_label("Service", name)?;
         Ok(Self::new(Resource::EndpointSlices, format!("kubernetes.io/service-name={name}")))
@@ -108,7 +109,8 @@ impl Kubernetes {
     /// Creates a strategy for the Pods that match a label selector, such as `app=phalanx,tier!=test`. Pods
     /// that have finished are excluded.
     ///
-    /// # Errors Returns [`KubernetesError::Selector`] if the selector is empty or longer than 1,024 bytes.
+    /// # Errors
+    /// Returns [`KubernetesError::Selector`] if the selector is empty or longer than 1,024 bytes.
     pub fn pods(selector: &str) -> Result<Self, KubernetesError> {
         let bytes = selector.len();
         if selector.trim().is_empty() || bytes > SELECTOR_BYTES_MAX {
@@ -138,7 +140,8 @@ impl Kubernetes {
 
     /// Sets the namespace to search. Defaults to the namespace of the Pod that this process runs in.
     ///
-    /// # Errors Returns [`KubernetesError::Name`] if `namespace` is not a valid namespace name.
+    /// # Errors
+    /// Returns [`KubernetesError::Name`] if `namespace` is not a valid namespace name.
     pub fn namespace(self, namespace: &str) -> Result<Self, KubernetesError> {
         check_label("namespace", namespace)?;
         Ok(Self { namespace: Some(namespace.to_owned()), ..self })
@@ -147,7 +150,8 @@ impl Kubernetes {
     /// Sets the API server's URL, `https://host:port`. Defaults to the environment variables
     /// `KUBERNETES_SERVICE_HOST` and `KUBERNETES_SERVICE_PORT`.
     ///
-    /// # Errors Returns [`KubernetesError::Server`] if `url` is not a valid `https` URL.
+    /// # Errors
+    /// Returns [`KubernetesError::Server`] if `url` is not a valid `https` URL.
     pub fn server(self, url: &str) -> Result<Self, KubernetesError> {
         Ok(Self { server: Some(setup::server(url)?), ..self })
     }

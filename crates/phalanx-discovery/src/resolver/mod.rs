@@ -26,7 +26,8 @@ pub trait Resolver: Send + Sync + 'static {
     /// Must complete within seconds, with a result or an error. Must be cancellation safe: dropping the
     /// future ends the lookup.
     ///
-    /// # Errors Returns a [`ResolveError`], which distinguishes a negative answer from a failed query.
+    /// # Errors
+    /// Returns a [`ResolveError`], which distinguishes a negative answer from a failed query.
     fn resolve<'a>(&'a self, name: &'a DnsName) -> BoxFuture<'a, Result<Vec<IpAddr>, ResolveError>>;
 
     /// Returns the IPv4 and IPv6 results for `name` separately. The default splits the result of
@@ -39,7 +40,8 @@ pub trait Resolver: Send + Sync + 'static {
     /// Returns the SRV records of `owner` in the order of the answer. The list is never empty. The default
     /// reports that there are no records. Timeouts and cancellation work as for [`resolve`](Self::resolve).
     ///
-    /// # Errors Returns [`ResolveError::NoRecords`] for a negative answer, and [`ResolveError::NoAnswer`] if
+    /// # Errors
+    /// Returns [`ResolveError::NoRecords`] for a negative answer, and [`ResolveError::NoAnswer`] if
     /// the query fails.
     fn srv<'a>(&'a self, owner: &'a RecordName) -> BoxFuture<'a, Result<Vec<SrvRecord>, ResolveError>> {
         Box::pin(async move { Err(ResolveError::NoRecords { kind: "SRV", owner: owner.clone() }) })
@@ -48,7 +50,8 @@ pub trait Resolver: Send + Sync + 'static {
     /// Returns the NAPTR records of `owner` in the order of the answer. The list is never empty. The default
     /// reports that there are no records. Timeouts and cancellation work as for [`resolve`](Self::resolve).
     ///
-    /// # Errors Returns [`ResolveError::NoRecords`] for a negative answer, and [`ResolveError::NoAnswer`] if
+    /// # Errors
+    /// Returns [`ResolveError::NoRecords`] for a negative answer, and [`ResolveError::NoAnswer`] if
     /// the query fails.
     fn naptr<'a>(&'a self, owner: &'a RecordName) -> BoxFuture<'a, Result<Vec<NaptrRecord>, ResolveError>> {
         Box::pin(async move { Err(ResolveError::NoRecords { kind: "NAPTR", owner: owner.clone() }) })
@@ -156,7 +159,8 @@ impl IpAnswers {
 
     /// Merges both families into one non-empty list, with IPv4 first.
     ///
-    /// # Errors If neither family has an address, returns the error of a failed query, or
+    /// # Errors
+    /// If neither family has an address, returns the error of a failed query, or
     /// [`ResolveError::NotFound`] if both answers were negative.
     pub fn joined(self, name: &DnsName) -> Result<Vec<IpAddr>, ResolveError> {
         let (v4, v4_failure) = into_parts(self.v4);

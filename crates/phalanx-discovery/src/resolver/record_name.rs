@@ -25,7 +25,8 @@ pub struct RecordNameError(String);
 impl RecordName {
     /// Validates a record name and converts it to lowercase.
     ///
-    /// # Errors Returns [`RecordNameError`], which quotes the start of `name`, if the name is invalid.
+    /// # Errors
+    /// Returns [`RecordNameError`], which quotes the start of `name`, if the name is invalid.
     pub fn new(name: &str) -> Result<Self, RecordNameError> {
         let relative = name.strip_suffix('.').unwrap_or(name);
         let allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
@@ -43,7 +44,8 @@ impl RecordName {
 
     /// Joins `prefix` and `domain`. For example, `_phx._udp` and `example.org` give `_phx._udp.example.org`.
     ///
-    /// # Errors Returns [`RecordNameError`] if the result is invalid, for example because it is too long.
+    /// # Errors
+    /// Returns [`RecordNameError`] if the result is invalid, for example because it is too long.
     pub fn below(prefix: &str, domain: &DnsName) -> Result<Self, RecordNameError> {
         Self::new(&format!("{prefix}.{domain}"))
     }

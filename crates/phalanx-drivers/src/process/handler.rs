@@ -2,7 +2,7 @@
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -13,8 +13,8 @@ use tokio::time::timeout;
 
 use super::cgroup::Cgroups;
 use super::class::{
-    Finished, Follow, InForce, LogState, PAGE_BYTES_MAX, PAGE_CHUNKS_MAX, Page, Process, ProcessError, Run,
-    WhenAgentEnds,
+    Finished, Follow, InForce, LogState, Means, PAGE_BYTES_MAX, PAGE_CHUNKS_MAX, Page, Process, ProcessError,
+    Run, WhenAgentEnds,
 };
 use super::emitter::EventEmitter;
 use super::exit::{address_space_hint, end_reason};
@@ -23,16 +23,15 @@ use super::health_check::{Health, HealthChecker};
 use super::live::{LiveTask, Tasks};
 use super::log::{Limit, read_page};
 use super::monitor::{Monitor, ServeFuture};
+use super::monitor::{NewProgram, TaskSettings, TaskStart};
 use super::parent::ParentCgroup;
 use super::policy::{Permit, Policy, PolicyError};
 use super::protocol::{Deadlines, Ended, Launch, Resources, StartSpec};
-use super::readopt;
 use super::record::Record;
 use super::retention::{CreateDirError, RetentionLimits};
-use super::start::{NewProgram, TaskSettings, TaskStart};
 use super::supervision::OUTPUT_STEP;
 use super::supervisor::{SupervisorHandle, deadlines};
-use super::task_dir;
+use super::{readopt, task_dir};
 use crate::explain::explained;
 use crate::task_variables;
 
@@ -369,6 +368,66 @@ impl Shared {
             deadlines: Deadlines::default(),
             user_groups: self.policy.user_groups.clone(),
             directory,
+        }
+    }
+}
+
+// How a worker enforces the limits of a program, and what it reports when it cannot.
+
+/// The warning, logged once, that memory limits are enforced as address space limits.
+const NO_MEMORY_LIMIT: &str = "no cgroup enforces the memory limits of programs, so the address space of each process is limited \
+     instead; Node, Java and Go reserve far more than they use; set drivers.process.cgroup to a cgroup \
+     that this worker may modify, such as \"./programs\"";
+
+impl Shared {
+    /// Returns the rlimits for the limits that the cgroups do not enforce, and a summary of how each limit is
+    /// enforced.
+    pub(super) fn plan_limits(&self, permit: &Permit, groups: &Cgroups) -> (Resources, InForce) {
+        let limits = permit.limits;
+        let uid = self.policy.user.map_or(rustix::process::getuid().as_raw(), |(user, _)| user);
+        // The kernel does not apply the process limit to root.
+        let counts = uid != 0;
+        let resources = Resources {
+            memory_bytes: limits.memory_bytes.filter(|_| !groups.limits_memory),
+            processes: limits.processes.filter(|_| !groups.limits_processes && counts),
+            cpu_seconds: limits.cpu_seconds,
+            open_files: limits.open_files,
+        };
+        let means = |in_group: bool, in_resources: bool| match (in_group, in_resources) {
+            (true, _) => Means::Cgroup,
+            (false, true) => Means::Rlimit,
+            (false, false) => Means::Nothing,
+        };
+        let others = resources.cpu_seconds.is_some() || resources.open_files.is_some();
+        let in_force = InForce {
+            limits,
+            memory: means(groups.limits_memory, resources.memory_bytes.is_some()),
+            processes: means(groups.limits_processes, resources.processes.is_some()),
+            cpu_percent: means(groups.limits_cpu, false),
+            others: means(false, others),
+        };
+        (resources, in_force)
+    }
+
+    /// Reports each limit that is not enforced as requested, in the logs of the worker and of the task.
+    pub(super) async fn report_limits(&self, cx: &TaskContext<Process>, in_force: &InForce) {
+        if in_force.memory == Means::Rlimit && !self.has_warned.swap(true, Ordering::Relaxed) {
+            tracing::warn!("{NO_MEMORY_LIMIT}");
+        }
+        let InForce { limits, processes, cpu_percent, .. } = *in_force;
+        let requested = [
+            ("processes", limits.processes, processes),
+            ("cpu-percent", limits.cpu_percent.map(u64::from), cpu_percent),
+        ];
+        for (name, value, means) in requested {
+            if let (Some(value), Means::Nothing) = (value, means) {
+                let warning = format!(
+                    "the limit {name} = {value} is not enforced: it needs a cgroup that this worker may \
+                     modify; set drivers.process.cgroup"
+                );
+                tracing::warn!(task = %cx.id(), "{warning}");
+                cx.log(warning).await;
+            }
         }
     }
 }

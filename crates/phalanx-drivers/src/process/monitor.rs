@@ -2,6 +2,7 @@
 //! supervisor requests.
 
 use std::future::pending;
+use std::path::PathBuf;
 use std::pin::Pin;
 use std::time::Duration;
 
@@ -10,13 +11,12 @@ use phalanx_jobs::{CommandReply, OutgoingTransfer, Signal as TaskSignal, TaskCon
 use rustix::process::Signal;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, sleep_until};
 
-use super::class::{Finished, Process, ProcessError, STDIN_WRITES_MAX, Said, Tell, WRITE_BYTES_MAX};
+use super::class::{Finished, InForce, Process, ProcessError, STDIN_WRITES_MAX, Said, Tell, WRITE_BYTES_MAX};
 use super::emitter::EventEmitter;
 use super::exit::{fail, finish, incomplete_log_message};
 use super::flow::refuse;
 use super::health_check::{HealthCheckFuture, HealthChecker};
-use super::protocol::{Ended, Report, Request};
-use super::start::{KeptProgram, NewProgram, TaskSettings, TaskStart};
+use super::protocol::{Ended, Report, Request, SupervisorStatus};
 use super::supervisor::SupervisorHandle;
 use super::terminal::END_OF_INPUT;
 use crate::output::TICKS_PER_SECOND;
@@ -390,4 +390,39 @@ impl<'a> Monitor<'a> {
         }
         self.send(&Request::Signal(Signal::TERM.as_raw())).await;
     }
+}
+
+// The initial state from which a task monitors its program.
+
+/// The settings with which a task monitors its program.
+pub(super) struct TaskSettings {
+    /// The number of queued stdin writes, or `None` if stdin is closed.
+    pub(super) stdin_waiting: Option<usize>,
+    pub(super) has_terminal: bool,
+    pub(super) must_succeed: bool,
+}
+
+/// Whether a task starts a new program or resumes a kept one.
+pub(super) enum TaskStart {
+    /// The task is starting a new program.
+    Started(NewProgram),
+    /// The task resumes a program that survived a worker restart.
+    Kept(KeptProgram),
+}
+
+/// A running program that survived a worker restart.
+pub(super) struct KeptProgram {
+    pub(super) status: SupervisorStatus,
+    /// The offset from which to emit its output.
+    pub(super) from: u64,
+    pub(super) directory: PathBuf,
+    /// Whether the program must be killed because the policy no longer allows keeping it.
+    pub(super) must_kill: bool,
+}
+
+/// The details needed to report a new program once it has started.
+pub(super) struct NewProgram {
+    pub(super) in_force: InForce,
+    pub(super) working_directory: String,
+    pub(super) has_timeout: bool,
 }

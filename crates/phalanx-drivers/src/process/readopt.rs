@@ -17,11 +17,11 @@ use super::exit::finish;
 use super::handler::{Registered, Shared, panicked};
 use super::health_check::{Health, HealthChecker};
 use super::monitor::Monitor;
+use super::monitor::{self, TaskSettings, TaskStart};
 use super::orphans;
 use super::policy::Policy;
 use super::protocol::{Ended, SupervisorStatus};
 use super::record::Record;
-use super::start::{self, TaskSettings, TaskStart};
 use super::supervisor::SupervisorHandle;
 use super::task_dir;
 
@@ -99,7 +99,7 @@ pub(super) async fn resume(
         KeptState::Running(supervised, status) => {
             let from = status.sent.saturating_sub(REPLAY_BYTES);
             let must_kill = !shared.policy.keeps;
-            let found = start::KeptProgram { status, from, directory: directory.clone(), must_kill };
+            let found = monitor::KeptProgram { status, from, directory: directory.clone(), must_kill };
             let checks = HealthChecker::new(&registered, cx, health(cx, &mut run));
             monitor_kept(cx, &run, *supervised, found, emitter, checks).await
         }
@@ -176,7 +176,7 @@ async fn monitor_kept(
     cx: &Arc<TaskContext<Process>>,
     run: &Run,
     supervised: SupervisorHandle,
-    found: start::KeptProgram,
+    found: monitor::KeptProgram,
     emitter: EventEmitter<'_>,
     checks: Option<HealthChecker>,
 ) -> Result<Finished, ProcessError> {

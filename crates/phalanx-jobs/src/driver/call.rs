@@ -10,13 +10,12 @@ use tokio::sync::mpsc::error::{SendError, TrySendError};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{timeout, timeout_at};
 
-use super::call_result::CallResult;
 use super::control::ControlService;
 use super::fetch::Fetch;
 use super::gateway::Gateway;
-use super::peers::DEADLINE_GRACE;
+use super::peers::{self, DEADLINE_GRACE};
 use super::reply::Reply;
-use super::{now, peers, shard};
+use super::{now, shard};
 use crate::attempts::{Attempts, CallOptions, Next};
 use crate::control::ProxyCall;
 use crate::outcome::{Outcome, Reason};
@@ -348,4 +347,13 @@ impl ControlService {
         cancel.call = None;
         outcome
     }
+}
+
+// The result of a call, independent of where it entered the cluster.
+
+/// A call's outcome, with the call ID and worker generation that were used.
+pub(super) struct CallResult {
+    pub(super) id: CallId,
+    pub(super) generation: Option<Generation>,
+    pub(super) outcome: Outcome,
 }

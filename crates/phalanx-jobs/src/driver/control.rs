@@ -12,7 +12,7 @@ use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use super::counters::CallerCounts;
 use super::exit_statuses::ExitStatuses;
 use super::forgotten_workers::ForgottenWorkers;
-use super::locations::Locations;
+use super::lookup::Locations;
 use super::peers::relay::{self, LinkNumbers};
 use super::shard::{Shard, ShardSettings};
 use super::shards::LocalShards;

@@ -14,7 +14,7 @@ use phalanx_base::{Boot, Generation, Lane, NodeId, Spawn, TraceParent};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout_at;
 
-use super::call_result::CallResult;
+use super::call::CallResult;
 use super::fetch::Fetch;
 use super::splice::{Direction, Route};
 use super::streams::{StreamEvent, Streams};

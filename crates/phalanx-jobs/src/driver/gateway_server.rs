@@ -14,7 +14,7 @@ use futures_util::stream::FuturesUnordered;
 use phalanx_base::{Generation, NodeId, TraceParent};
 use tokio::time::sleep;
 
-use super::call_result::CallResult;
+use super::call::CallResult;
 use super::control::ControlService;
 use super::gateway_guard::{AllowAll, Authorizer, GatewayGuard, TaskUse, report_outcome};
 use super::now;

@@ -1,6 +1,7 @@
 //! Finds the control node that hosts a worker: first in the cache, then through the directory and placement,
 //! and finally by querying all control nodes.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -125,5 +126,32 @@ impl ControlService {
         let input = peers::Input::Locate { control: control.clone(), worker: worker.clone(), reply };
         self.0.peers.send(input).await.ok()?;
         timeout(LOCATE_TIMEOUT, response).await.ok()?.ok()
+    }
+}
+
+// A control node's cache of the locations of the workers that it calls.
+
+/// The maximum number of cached locations. A full cache is cleared, since a miss costs only one lookup.
+const LOCATIONS_MAX: usize = 65_536;
+
+/// A cache of each worker's last known host and generation.
+#[derive(Debug, Default)]
+pub(super) struct Locations(BTreeMap<NodeId, (NodeId, Generation)>);
+
+impl Locations {
+    pub(super) fn find(&self, worker: &NodeId) -> Option<(NodeId, Generation)> {
+        self.0.get(worker).cloned()
+    }
+
+    pub(super) fn set(&mut self, worker: &NodeId, location: Option<(NodeId, Generation)>) {
+        match location {
+            Some(location) => {
+                if self.0.len() >= LOCATIONS_MAX && !self.0.contains_key(worker) {
+                    self.0.clear();
+                }
+                self.0.insert(worker.clone(), location);
+            }
+            None => drop(self.0.remove(worker)),
+        }
     }
 }

@@ -7,7 +7,6 @@
 mod alarm;
 mod builtin_classes;
 mod call;
-mod call_result;
 mod control;
 mod counters;
 mod dial;
@@ -20,10 +19,8 @@ mod forgotten_workers;
 mod gateway;
 mod gateway_guard;
 mod gateway_server;
-mod hosted_link;
 mod kept_tasks;
 mod listing;
-mod locations;
 mod lookup;
 mod mass;
 mod observations;

@@ -3,13 +3,12 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use phalanx_base::{Fence, Lane, NodeId, NodeStatus, Spawn};
+use phalanx_base::{Fence, Generation, Lane, NodeId, NodeStatus, Spawn};
 use tokio::sync::{broadcast, mpsc, oneshot};
 
 use super::alarm::Alarm;
 use super::event_dispatch::{HandledBatch, HandlerStates};
 use super::exit_statuses::ExitStatuses;
-use super::hosted_link::HostedLink;
 use super::mass::ShardLosses;
 use super::pages::ShardPage;
 use super::reply::Reply;
@@ -353,4 +352,13 @@ impl Shard {
             let _ = peers.try_send(peers::Input::Handover(to, message));
         }
     }
+}
+
+// Direct access to a hosted worker's link, for transfers that bypass its proxy.
+
+/// The link to a hosted worker, with the fence and generation that a transfer's opening frame must carry.
+pub(super) struct HostedLink {
+    pub(super) carrier: Arc<dyn Carrier>,
+    pub(super) fence: Fence,
+    pub(super) generation: Generation,
 }

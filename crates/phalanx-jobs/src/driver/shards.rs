@@ -7,8 +7,8 @@ use phalanx_base::{NodeId, TraceParent};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 
-use super::hosted_link::HostedLink;
 use super::reply::Reply;
+use super::shard::HostedLink;
 use super::{pages, shard};
 use crate::control::{MissedWorker, ProxyCall};
 use crate::outcome::{Outcome, Reason};

@@ -12,8 +12,8 @@ use futures_util::{Stream as ChunkStream, stream};
 use phalanx_base::{Generation, NodeId, TraceParent};
 use tokio::time::sleep;
 
+use super::call::CallResult;
 use super::call::EntryPoint;
-use super::call_result::CallResult;
 use super::fetch::Fetch;
 use super::now;
 use crate::attempts::{Attempts, CallOptions};

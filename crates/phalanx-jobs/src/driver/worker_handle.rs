@@ -5,8 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use phalanx_base::{Generation, NodeId, TraceParent};
 
+use super::call::CallResult;
 use super::call::EntryPoint;
-use super::call_result::CallResult;
 use super::control::ControlService;
 use super::gateway::Gateway;
 use super::operation_error::OperationError;

@@ -7,26 +7,25 @@
 //! The worker polls the table on every loop iteration, so those methods never scan all tasks. Running and
 //! finished tasks are stored separately, and deadlines are kept sorted.
 
-mod commands;
-mod deadlines;
 mod ended;
-mod listing;
-mod notes;
-mod running;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use phalanx_base::planted;
 
-pub use self::commands::{COMMANDS_MAX, Watch};
-pub use self::ended::{END_HEARD_MAX, ENDED_OUTPUT_BYTES_MAX, ENDED_TASKS_MAX};
 use self::ended::{EndedTasks, FinishedTask};
-use self::running::{RunningTask, TaskMetadata};
-use crate::counts::{ByClass, TaskDurations};
-use crate::outcome::{Reason, TaskEnd};
+use crate::counts::{ByClass, TaskDurations, WorkerCounts};
+use crate::exit_status::TaskEnding;
+use crate::lifecycle::TaskState;
+use crate::operations::{EndedTask, TaskDetails, TaskInfo};
+use crate::outcome::{Cap, Reason, TaskEnd};
+use crate::program_exit::ProgramExit;
 use crate::task_logs::TaskLogs;
-use crate::wire::{CallId, ClassId, Instance, OnDisconnect, TaskId};
+use crate::task_queries::TaskNote;
+use crate::wire::{CallId, ClassId, CommandStream, Instance, OnDisconnect, TaskId};
+
+pub use self::ended::{END_HEARD_MAX, ENDED_OUTPUT_BYTES_MAX, ENDED_TASKS_MAX};
 
 /// The parameters with which a task is added to the [`TaskTable`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -248,3 +247,386 @@ impl TaskTable {
 #[cfg(test)]
 #[allow(clippy::disallowed_methods)]
 mod tests;
+
+// The commands sent to tasks, and the calls that wait for tasks to end.
+
+/// The maximum number of unanswered commands per task, so that an unresponsive task does not accumulate work.
+pub const COMMANDS_MAX: usize = 64;
+
+/// The maximum number of command streams that one task tracks. Each task handle has its own stream.
+const COMMAND_STREAMS_MAX: usize = 64;
+
+/// The maximum number of callers that can wait for one task to end.
+const WATCHERS_MAX: usize = 1_024;
+
+/// The result of asking to wait for a task's end.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Watch {
+    /// The task has already ended with this outcome.
+    Ended(TaskEnd),
+    /// The task is still running. The call will be answered when it ends.
+    Waiting,
+    /// The call cannot wait because the task is unknown or has too many waiting callers.
+    Refused(Reason),
+}
+
+impl TaskTable {
+    /// Accepts a command for a task, and records `call` so that it is answered if the task ends first.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason if the task is not running, an earlier command of the stream is missing, or too
+    /// many commands are pending. The table is then unchanged.
+    pub fn command(
+        &mut self,
+        task: &TaskId,
+        stream: &CommandStream,
+        sequence: u64,
+        call: &CallId,
+    ) -> Result<(), Reason> {
+        self.check_running(task)?;
+        let running = self.running.get_mut(task).ok_or(Reason::NoSuchTask)?;
+        if running.commands.len() >= COMMANDS_MAX {
+            return Err(Reason::Busy(Cap::Commands));
+        }
+        if running.streams.get(stream).copied().unwrap_or(0) != sequence {
+            return Err(Reason::CommandOutOfOrder);
+        }
+        if !running.streams.contains_key(stream) && running.streams.len() >= COMMAND_STREAMS_MAX {
+            // Stream IDs increase, so the first stream is among its caller's oldest.
+            running.streams.pop_first();
+        }
+        running.streams.insert(stream.clone(), sequence + 1);
+        running.commands.push(call.clone());
+        Ok(())
+    }
+
+    /// Removes a command from the task's pending list once it has been answered.
+    pub fn command_done(&mut self, task: &TaskId, call: &CallId) {
+        if let Some(running) = self.running.get_mut(task) {
+            running.commands.retain(|waiting| waiting != call);
+        }
+    }
+
+    /// Registers `call` as waiting for a task's end, or returns the outcome if the task has already ended.
+    pub fn watch(&mut self, task: &TaskId, call: &CallId) -> Watch {
+        if let Some(running) = self.running.get_mut(task) {
+            if running.watchers.len() >= WATCHERS_MAX {
+                return Watch::Refused(Reason::Busy(Cap::Tasks));
+            }
+            running.watchers.push(call.clone());
+            return Watch::Waiting;
+        }
+        let Some(ended) = self.ended.get_mut(task) else { return Watch::Refused(Reason::NoSuchTask) };
+        let end = ended.end.clone();
+        if planted!("changing-end") {
+            ended.end = TaskEnd::Stopped;
+        }
+        Watch::Ended(end)
+    }
+
+    /// Removes `call` from the callers that wait for a task's end.
+    pub fn unwatch(&mut self, task: &TaskId, call: &CallId) {
+        if let Some(running) = self.running.get_mut(task) {
+            running.watchers.retain(|waiting| waiting != call);
+        }
+    }
+}
+
+// Task deadlines: when to stop a task after the worker loses its owner, and when to kill a stopping task.
+impl TaskTable {
+    /// Starts the timers of the tasks that must stop some time after the worker loses its owner.
+    pub fn on_disconnect(&mut self, now: Instant) {
+        self.change_all(|running| {
+            running.abandoned_at = match running.on_disconnect {
+                OnDisconnect::Keep => None,
+                // A deadline that overflows the clock never expires.
+                OnDisconnect::StopAfter { milliseconds } => {
+                    now.checked_add(Duration::from_millis(milliseconds))
+                }
+            };
+        });
+    }
+
+    /// Cancels the disconnect timers because the worker has an owner again. Tasks that were already asked to
+    /// stop still stop.
+    pub fn on_connect(&mut self) {
+        self.change_all(|running| running.abandoned_at = None);
+    }
+
+    /// Returns the tasks that must now be asked to stop because the worker has had no owner for too long.
+    /// Each task is returned once.
+    pub fn abandoned(&mut self, now: Instant) -> Vec<TaskId> {
+        let tasks = self.due_by(now, |running| running.abandoned_at);
+        for task in &tasks {
+            self.change(task, |running| running.abandoned_at = None);
+        }
+        tasks
+    }
+
+    pub(crate) fn set_stop_grace(&mut self, task: &TaskId, grace: Duration) {
+        self.change(task, |running| running.stop_grace = Some(grace));
+    }
+
+    pub(crate) fn stop_grace(&self, task: &TaskId) -> Option<Duration> {
+        self.running.get(task)?.stop_grace
+    }
+
+    /// Returns whether a task already has a deadline to stop that is no later than `at`.
+    pub(crate) fn stops_by(&self, task: &TaskId, at: Instant) -> bool {
+        self.running.get(task).and_then(|running| running.stop_at).is_some_and(|stop_at| stop_at <= at)
+    }
+
+    /// Returns the stopping tasks whose grace period has expired.
+    #[must_use]
+    pub fn overdue(&self, now: Instant) -> Vec<TaskId> {
+        self.due_by(now, |running| running.stop_at)
+    }
+
+    /// Returns the earliest deadline of any task.
+    #[must_use]
+    pub fn poll_timeout(&self) -> Option<Instant> {
+        self.due.first().map(|(at, _)| *at)
+    }
+
+    /// Returns the tasks for which the deadline selected by `time` has passed, ordered by ID.
+    fn due_by(&self, now: Instant, time: impl Fn(&RunningTask) -> Option<Instant>) -> Vec<TaskId> {
+        let due = self.due.iter().take_while(|(at, _)| *at <= now).map(|(_, task)| task);
+        let is_due = |task: &&TaskId| self.running.get(*task).and_then(&time).is_some_and(|at| at <= now);
+        let mut tasks: Vec<TaskId> = due.filter(is_due).cloned().collect();
+        tasks.sort_unstable();
+        tasks
+    }
+
+    /// Applies `change` to a running task, and updates the deadline index and the count of outliving tasks to
+    /// match.
+    fn change(&mut self, task: &TaskId, change: impl FnOnce(&mut RunningTask)) {
+        let Some(running) = self.running.get_mut(task) else { return };
+        let before = (running.due_at(), running.outlives());
+        change(running);
+        let after = (running.due_at(), running.outlives());
+        if before != after {
+            self.remove_from_indexes(task, before.0, before.1);
+            self.due.extend(after.0.map(|at| (at, task.clone())));
+            self.outliving += usize::from(after.1);
+        }
+    }
+
+    fn change_all(&mut self, mut change: impl FnMut(&mut RunningTask)) {
+        for task in self.running_ids() {
+            self.change(&task, &mut change);
+        }
+    }
+
+    fn remove_from_indexes(&mut self, task: &TaskId, due_at: Option<Instant>, outlived: bool) {
+        if let Some(at) = due_at {
+            self.due.remove(&(at, task.clone()));
+        }
+        self.outliving -= usize::from(outlived);
+    }
+}
+
+// Listings, details and statistics of running tasks and retained finished tasks.
+impl TaskTable {
+    /// Returns summaries of the unfinished tasks, ordered by ID.
+    pub fn infos(&self) -> impl Iterator<Item = TaskInfo> + '_ {
+        self.running.iter().map(|(task, running)| TaskInfo {
+            task: task.clone(),
+            class: running.metadata.class.clone(),
+            instance: running.metadata.instance.clone(),
+            state: running.state(),
+        })
+    }
+
+    /// Creates zeroed duration metrics for `class`, so that its first finished task shows up as an increase.
+    pub(crate) fn register_class(&mut self, class: &str) {
+        self.durations.index_of(class);
+    }
+
+    /// Adds the number of unfinished tasks by state, and the run times of finished tasks, to `counts`.
+    pub(crate) fn report_counts(&self, counts: &mut WorkerCounts) {
+        for running in self.running.values() {
+            *counts.tasks.entry(running.state()).or_default() += 1;
+        }
+        for (class, ends) in self.durations.iter() {
+            for (end, durations) in ends.iter() {
+                counts.ended_tasks.insert((class.to_owned(), end), durations.clone());
+            }
+        }
+    }
+
+    /// Returns summaries of the retained finished tasks, ordered by ID.
+    pub fn ended(&self, now: Instant) -> impl Iterator<Item = EndedTask> + '_ {
+        self.ended.iter().map(move |(task, ended)| EndedTask {
+            task: task.clone(),
+            class: ended.metadata.class.clone(),
+            instance: ended.metadata.instance.clone(),
+            ran_ms: milliseconds(ended.at, ended.metadata.since),
+            ended_ms_ago: milliseconds(now, ended.at),
+            end: ended.summary(),
+        })
+    }
+
+    /// Returns the details of a running or retained finished task.
+    #[must_use]
+    pub fn details(&self, now: Instant, task: &TaskId) -> Option<TaskDetails> {
+        let (metadata, state, until, ended) = match self.running.get(task) {
+            Some(running) => (&running.metadata, running.state(), now, None),
+            None => {
+                let ended = self.ended.get(task)?;
+                let end = ended.summary();
+                (&ended.metadata, end.state(), ended.at, Some((milliseconds(now, ended.at), end)))
+            }
+        };
+        let (ended_ms_ago, end) = ended.unzip();
+        Some(TaskDetails {
+            task: task.clone(),
+            class: metadata.class.clone(),
+            instance: metadata.instance.clone(),
+            state,
+            running_ms: milliseconds(until, metadata.since),
+            ended_ms_ago,
+            end,
+            log: self.logs.lines(task),
+        })
+    }
+
+    /// Returns the class of a running or retained finished task.
+    #[must_use]
+    pub fn class(&self, task: &TaskId) -> Option<&ClassId> {
+        Some(&self.metadata(task)?.class)
+    }
+
+    fn metadata(&self, task: &TaskId) -> Option<&TaskMetadata> {
+        let running = self.running.get(task).map(|running| &running.metadata);
+        running.or_else(|| Some(&self.ended.get(task)?.metadata))
+    }
+}
+
+fn milliseconds(now: Instant, since: Instant) -> u64 {
+    u64::try_from(now.saturating_duration_since(since).as_millis()).unwrap_or(u64::MAX)
+}
+
+// Information that handlers report about their tasks for operators: the program, its exit, the reason for
+// ending, and health.
+impl TaskTable {
+    /// Records the exit of a task's program. Ignored if the task has already ended.
+    pub fn program_ended(&mut self, task: &TaskId, exit: ProgramExit) {
+        if let Some(running) = self.running.get_mut(task) {
+            running.metadata.exit = Some(exit);
+        }
+    }
+
+    /// Records the program and arguments that a task runs.
+    pub fn runs(&mut self, task: &TaskId, program: Vec<String>) {
+        if let Some(running) = self.running.get_mut(task) {
+            running.metadata.program = program;
+        }
+    }
+
+    /// Records the handler's explanation of why a task is about to end.
+    pub fn explain(&mut self, task: &TaskId, why: String) {
+        if let Some(running) = self.running.get_mut(task) {
+            running.metadata.end_reason = Some(why).filter(|why| !why.is_empty());
+        }
+    }
+
+    /// Records the result of a task's health check.
+    pub fn note_health(&mut self, task: &TaskId, is_healthy: bool) {
+        if let Some(running) = self.running.get_mut(task) {
+            running.is_healthy = Some(is_healthy);
+        }
+    }
+
+    /// Returns the result of a running task's latest health check.
+    #[must_use]
+    pub fn health(&self, task: &TaskId) -> Option<bool> {
+        self.running.get(task)?.is_healthy
+    }
+
+    /// Returns the program and exit status of a running or retained finished task.
+    #[must_use]
+    pub fn note(&self, task: &TaskId) -> Option<TaskNote> {
+        let program = self.metadata(task)?.program.clone();
+        Some(TaskNote { task: task.clone(), program, ending: self.ending(task) })
+    }
+
+    /// Returns the exit status of a retained finished task.
+    #[must_use]
+    pub fn ending(&self, task: &TaskId) -> Option<TaskEnding> {
+        self.ended.get(task).map(FinishedTask::exit_status)
+    }
+
+    /// Returns the IDs of the retained finished tasks in ascending order.
+    pub fn ended_ids(&self) -> impl Iterator<Item = &TaskId> {
+        self.ended.iter().map(|(task, _)| task)
+    }
+
+    /// Returns the program exit recorded for a running or retained finished task.
+    #[must_use]
+    pub fn exit(&self, task: &TaskId) -> Option<ProgramExit> {
+        self.metadata(task)?.exit
+    }
+}
+
+// The state and deadlines of a running task.
+
+/// The information about a task that is kept both while it runs and after it ends.
+#[derive(Debug)]
+struct TaskMetadata {
+    class: ClassId,
+    instance: Option<Instance>,
+    /// When the task started running, or was accepted if it is still waiting.
+    since: Instant,
+    /// The task's program and arguments.
+    program: Vec<String>,
+    /// The exit code or signal of the task's program.
+    exit: Option<ProgramExit>,
+    /// The handler's explanation of why the task ended.
+    end_reason: Option<String>,
+}
+
+/// The record of an unfinished task.
+#[derive(Debug)]
+struct RunningTask {
+    metadata: TaskMetadata,
+    on_disconnect: OnDisconnect,
+    /// Whether the task is still waiting for an earlier attempt to end.
+    waits: bool,
+    /// Whether the task's work continues after the worker's process ends.
+    outlives: bool,
+    /// When the task will be asked to stop unless the worker regains an owner first.
+    abandoned_at: Option<Instant>,
+    /// Whether the task was asked to stop, by its worker or by a command of its class.
+    is_stopping: bool,
+    /// The result of the task's latest health check.
+    is_healthy: Option<bool>,
+    /// When the worker will kill the stopping task.
+    stop_at: Option<Instant>,
+    /// The `stop-grace` of the task's job, once the job's supervisor has sent it.
+    stop_grace: Option<Duration>,
+    streams: BTreeMap<CommandStream, u64>,
+    commands: Vec<CallId>,
+    watchers: Vec<CallId>,
+}
+
+impl RunningTask {
+    fn outlives(&self) -> bool {
+        self.outlives && !self.is_stopping
+    }
+
+    /// Returns the task's next deadline, if it has one.
+    fn due_at(&self) -> Option<Instant> {
+        [self.stop_at, self.abandoned_at].into_iter().flatten().min()
+    }
+
+    fn state(&self) -> TaskState {
+        if self.waits {
+            TaskState::Starting
+        } else if self.is_stopping {
+            TaskState::Stopping
+        } else {
+            TaskState::Running
+        }
+    }
+}

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use phalanx_base::{Fence, Generation, Lane, planted};
 
-use super::starts::Start;
+use super::Start;
 use super::{CALL_TIME_MAX, CallKind, RunningCall, WorkerCore, WorkerEvent};
 use crate::codec;
 use crate::outcome::{Cap, Outcome, Reason, TaskEnd};

@@ -10,29 +10,24 @@
 //! passed. The caller owns the clock.
 
 mod calls;
-mod events;
-mod kept_tasks;
 mod lease;
 mod reports;
 mod sessions;
-mod starts;
 mod status;
 mod traces;
-
-use lease::Lease;
-use reports::ReportSchedule;
-use starts::PendingStart;
-pub use starts::SUPERSEDED_GRACE;
-use traces::Traces;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use phalanx_base::{Boot, Fence, Generation, Labels, NodeId, NodeStatus, Role, Usage};
+use phalanx_base::{Boot, Fence, Generation, Labels, NodeId, NodeStatus, Role, TraceParent, Usage};
 
+use self::lease::Lease;
+use self::reports::ReportSchedule;
+use self::traces::Traces;
 use crate::call_map::CallMap;
+use crate::codec;
 use crate::config::{Config, DISCONNECT_GRACE};
 use crate::counts::WorkerCounts;
 use crate::earliest_deadline::EarliestDeadline;
@@ -42,10 +37,13 @@ use crate::outcome::{Outcome, Reason, TaskEnd};
 use crate::ownership::Arbiter;
 use crate::program_exit::ProgramExit;
 use crate::session::{LinkNumber, Session};
-use crate::started_calls::BegunTable;
-use crate::tasks::TaskTable;
+use crate::started_calls::{Begun, BegunTable};
+use crate::tasks::{TaskStart, TaskTable};
 use crate::transmit::Transmit;
-use crate::wire::{Attach, CallId, ClassId, EventBody, Frame, Instance, Message, Standby, TaskId, rule};
+use crate::wire::{
+    Attach, CallId, ClassId, Ending, EventBody, EventEntry, Frame, Instance, Message, OnDisconnect, Standby,
+    TRACES_SINCE, TaskId, rule,
+};
 
 /// A worker's name, role, labels and job classes.
 #[derive(Debug, Clone)]
@@ -381,3 +379,197 @@ const CALL_TIME_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 #[cfg(test)]
 mod tests;
+
+// How a worker appends task events to their logs and sends them to the current owner.
+
+/// The first wire version that supports the [`Ending`] message with a task's exit status.
+const EXIT_STATUS_SINCE: u16 = 3;
+
+impl WorkerCore {
+    /// Appends an event that a task emitted. Events that do not fit in the outbox become a gap.
+    pub fn handle_emit(&mut self, task: &TaskId, body: Bytes) {
+        self.push_event(task, EventBody::Emitted(body));
+        self.send_events();
+    }
+
+    /// Appends an event that a task emitted in a different span than the one that it was started in.
+    pub fn handle_traced_emit(&mut self, task: &TaskId, body: Bytes, trace: TraceParent) {
+        self.outbox.push_traced(task, EventBody::Emitted(body), trace);
+        self.send_events();
+    }
+
+    /// Appends an entry to a task's event log, under the task's trace if it has one.
+    fn push_event(&mut self, task: &TaskId, body: EventBody) {
+        match self.traces.get(&task.0) {
+            None => self.outbox.push(task, body),
+            Some(trace) => self.outbox.push_traced(task, body, trace),
+        };
+    }
+
+    /// Sends pending events to the current owner, as far as the in-flight window allows.
+    fn send_events(&mut self) {
+        let Some(present) = self.arbiter.present().filter(|_| self.may_send_events) else { return };
+        let (link, fence) = (present.link, present.fence);
+        let wire = self.sessions.get(&link).map_or(1, Session::wire);
+        while let Some((task, entry)) = self.outbox.poll_send() {
+            // Send the exit status first, so that the owner has it when the task's end arrives.
+            if wire >= EXIT_STATUS_SINCE
+                && entry.body.end().is_some()
+                && let Some(ending) = self.tasks.ending(&task)
+            {
+                self.send(link, Ending { fence, task: task.clone(), ending });
+            }
+            let trace = self.outbox.trace_of(&task, entry.from).filter(|_| wire >= TRACES_SINCE);
+            let event = EventEntry { fence, task, sequence: entry.from, body: entry.body };
+            match trace {
+                None => self.send(link, event),
+                Some(trace) => self.transmit(link, event.to_traced_frame(&trace)),
+            }
+        }
+    }
+}
+
+// Kept tasks: tasks from an earlier boot that outlived the worker's process and continue in this boot.
+impl WorkerCore {
+    /// Adopts a task from an earlier boot. Must be called before the first session.
+    ///
+    /// The task's ID counts as started, so another start with that ID is a duplicate. The task gets a new
+    /// event log, because the previous one was only in memory.
+    ///
+    /// Returns `false` if the task was already adopted or the outbox has no capacity for another log. The
+    /// task counts toward [`tasks_max`](crate::Config::tasks_max) but is not refused by that limit, because
+    /// it is already running. Its attempt is likewise recorded without being checked.
+    pub fn handle_kept(&mut self, now: Instant, task: TaskId, start: TaskStart) -> bool {
+        // `Forgotten` is expected if another kept task came from a later boot of the same caller. That would
+        // bar a new start, but the task is not a duplicate.
+        let is_new = matches!(self.begun.lookup(&task.0), Begun::No | Begun::Forgotten);
+        if !is_new || !self.outbox.has_room() {
+            return false;
+        }
+        self.begun.adopt(&task.0, Outcome::Done(codec::unit()));
+        if let Some(instance) = &start.instance {
+            self.instances.accept(instance, task.clone());
+        }
+        let (class, instance) = (start.class.clone(), start.instance.clone());
+        self.tasks.start(now, task.clone(), start);
+        self.outbox.open(task, class, instance);
+        // The worker has no owner yet, so the task's disconnect timer starts now.
+        self.tasks.on_disconnect(now);
+        true
+    }
+
+    /// Records whether a task's work continues after the worker's process ends.
+    pub fn handle_outlives(&mut self, task: &TaskId, outlives: bool) {
+        self.tasks.set_outlives(task, outlives);
+        self.update_stopped_status();
+    }
+
+    /// Returns the number of running tasks that the worker leaves running when it stops.
+    #[must_use]
+    pub fn outliving_tasks(&self) -> usize {
+        self.tasks.outliving()
+    }
+
+    /// Returns what a running task does when the worker has no owner.
+    #[must_use]
+    pub fn on_disconnect(&self, task: &TaskId) -> Option<OnDisconnect> {
+        self.tasks.on_disconnect_of(task)
+    }
+}
+
+// How a worker starts a task, makes it wait for an earlier attempt of its instance, stops it, and kills it.
+//
+// A later attempt is accepted at once but starts only after the earlier one has ended, so two attempts of
+// one instance never run concurrently on a worker. The earlier attempt is asked to stop, and its future is
+// dropped after [`SUPERSEDED_GRACE`]. Code that blocks its thread, in `cx.blocking` or not, keeps running
+// until it returns. The worker does not wait for such code, because a hung task could then never be
+// restarted.
+
+/// The time that an attempt gets to stop when a later attempt replaces it. This allows for cleanup but is
+/// short, because the supervisor has already decided to move or restart the instance.
+pub const SUPERSEDED_GRACE: Duration = Duration::from_secs(5);
+
+/// The parameters of a call that starts a task.
+struct Start {
+    class: ClassId,
+    body: Bytes,
+    on_disconnect: OnDisconnect,
+    instance: Option<Instance>,
+}
+
+/// A task that is waiting for an earlier attempt to end. Each instance has at most one, and it counts toward
+/// the task limit.
+#[derive(Debug)]
+struct PendingStart {
+    class: Cow<'static, str>,
+    body: Bytes,
+    instance: Option<Instance>,
+}
+
+impl WorkerCore {
+    /// Accepts a task, and starts it now or once the previous attempt has ended.
+    fn begin_task(&mut self, now: Instant, task: TaskId, under: (Generation, Fence), start: Start) {
+        let Start { class, body, on_disconnect, instance } = start;
+        let predecessors = match &instance {
+            Some(instance) => self.instances.accept(instance, task.clone()),
+            None => Default::default(),
+        };
+        let waits = predecessors.running.is_some();
+        let task_start = TaskStart { class: class.clone(), instance: instance.clone(), on_disconnect, waits };
+        self.tasks.start(now, task.clone(), task_start);
+        self.outbox.open(task.clone(), class.clone(), instance.clone());
+        if waits {
+            self.pending_starts.insert(task.clone(), PendingStart { class: class.name, body, instance });
+            self.events.push_back(WorkerEvent::TaskAccepted { task, under });
+        } else {
+            let under = Some(under);
+            self.events.push_back(WorkerEvent::RunTask { task, under, class: class.name, body, instance });
+        }
+        if let Some(obsolete) = predecessors.waiting {
+            self.handle_task_end(now, &obsolete, TaskEnd::Aborted(Reason::Superseded));
+        }
+        if let Some(earlier) = predecessors.running {
+            self.stop_task(now, &earlier, now + SUPERSEDED_GRACE);
+        }
+    }
+
+    /// Starts a task that was waiting for an earlier attempt.
+    fn begin_pending(&mut self, now: Instant, task: TaskId) {
+        let Some(PendingStart { class, body, instance }) = self.pending_starts.remove(&task) else { return };
+        self.tasks.begin(now, &task);
+        self.events.push_back(WorkerEvent::RunTask { task, under: None, class, body, instance });
+    }
+
+    /// Records that a command of the task's own class has asked it to stop.
+    pub fn handle_stopping(&mut self, task: &TaskId) {
+        self.tasks.note_stopping(task);
+    }
+
+    /// Asks a task to stop by the deadline `at`. A task that is still waiting to start ends immediately.
+    fn stop_task(&mut self, now: Instant, task: &TaskId, at: Instant) {
+        if self.pending_starts.contains_key(task) {
+            return self.handle_task_end(now, task, TaskEnd::Stopped);
+        }
+        self.tasks.stop(task, at);
+        self.events.push_back(WorkerEvent::StopTask(task.clone(), at));
+    }
+
+    /// Aborts a task immediately and records `end` as its outcome.
+    fn abort_task(&mut self, now: Instant, task: &TaskId, end: TaskEnd) {
+        if !self.pending_starts.contains_key(task) {
+            self.events.push_back(WorkerEvent::AbortTask(task.clone()));
+        }
+        self.handle_task_end(now, task, end);
+    }
+
+    /// Applies `end`, which stops or kills a task, and returns the call's outcome. Succeeds without effect if
+    /// the task has already ended.
+    fn end_task(&mut self, task: &TaskId, end: impl FnOnce(&mut Self)) -> Outcome {
+        match self.tasks.check_alive(task) {
+            Ok(()) => end(self),
+            Err(Reason::TaskEnded) => {}
+            Err(reason) => return Outcome::NotExecuted(reason),
+        }
+        Outcome::Done(crate::codec::unit())
+    }
+}

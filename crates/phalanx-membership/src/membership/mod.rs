@@ -3,17 +3,11 @@
 //! It only connects the components: the failure detector, the roster, the announcements to peers, and the
 //! observations that produce events.
 
-mod accessors;
 mod dissemination;
-mod eviction;
-mod recovery;
 
 use std::time::{Duration, Instant};
 
-use phalanx_base::{Address, AddressList, Boot, NodeId};
-
-pub use self::accessors::Counters;
-pub use self::eviction::RemoveError;
+use phalanx_base::{Address, AddressList, Boot, NodeId, Role, RosterView};
 
 use crate::config::{Config, ConfigError};
 use crate::detector::{Detector, Rejection};
@@ -27,7 +21,9 @@ use crate::peers::{LinkLoss, Peers};
 use crate::random::Random;
 use crate::record::{Record, RecordError, Standing};
 use crate::roster::Roster;
+use crate::snapshot::RosterSnapshot;
 use crate::sync::{SyncError, SyncMessage};
+use crate::view::{ClusterView, Liveness, MemberView};
 use crate::wire::{DatagramError, Packet};
 
 /// The number of gossip rounds in which a node announces its leave.
@@ -409,5 +405,284 @@ impl Membership {
         while let Some((to, datagram)) = self.detector.poll_send(!self.is_isolated()) {
             self.outbox.push_datagram(to, datagram);
         }
+    }
+}
+
+// Read-only accessors and counters of a [`Membership`].
+
+/// Counters of a [`Membership`] since it started.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Counters {
+    /// The number of times that this node rejoined under a new gossip epoch, after it was declared down or
+    /// reset.
+    pub renewals: u64,
+    /// The number of roster records about this node that it did not write and had to refute.
+    pub refutations: u64,
+    /// The number of failure detector resets, after isolation or on meeting the larger side of a partition.
+    /// Each causes a renewal.
+    pub resets: u64,
+    /// The number of times that timers fired far too late, because the process or the machine was suspended
+    /// or overloaded.
+    pub pauses: u64,
+    /// The number of lost links that were evidence that a member's process had exited.
+    pub links_gone: u64,
+    /// The number of outgoing messages dropped because the caller did not poll them.
+    pub transmits_dropped: u64,
+    /// The number of roster records rejected because the roster was full.
+    pub records_refused: u64,
+    /// The number of internal errors of the failure detector. Any value but 0 indicates a bug in this
+    /// library.
+    pub complaints: u64,
+}
+
+/// # Getters
+impl Membership {
+    /// Returns the name and generation of the local node.
+    #[must_use]
+    pub fn local(&self) -> &Boot {
+        &self.boot
+    }
+
+    /// Returns the roster: the replicated list of control nodes.
+    #[must_use]
+    pub fn roster(&self) -> RosterView {
+        self.roster.view()
+    }
+
+    /// Returns the liveness of a control node. An unknown node counts as down.
+    #[must_use]
+    pub fn liveness(&self, node: &NodeId) -> Liveness {
+        if *node == self.boot.node {
+            return self.own_liveness();
+        }
+        let left = |record: &Record| record.standing == Standing::Left;
+        let unseen = || match self.roster.record(node).is_some_and(left) {
+            true => Liveness::Left,
+            false => Liveness::Down,
+        };
+        self.observations.liveness(node).unwrap_or_else(unseen)
+    }
+
+    /// Returns every control node in the roster or the failure detector, including the local one, sorted by
+    /// node ID.
+    #[must_use]
+    pub fn members(&self) -> Vec<MemberView> {
+        let mut members = self.observations.members(&self.roster);
+        let own = MemberView {
+            boot: self.boot.clone(),
+            address: first_address(self.roster.own()),
+            role: Role::Control,
+            liveness: self.own_liveness(),
+        };
+        members.insert(self.boot.node.clone(), own);
+        members.into_values().collect()
+    }
+
+    /// Returns whether this node sees more than half of the roster alive. In a cluster of two, one is enough.
+    /// A node whose last five probes all failed is isolated and has no majority, even before it has declared
+    /// its peers down.
+    #[must_use]
+    pub fn has_majority(&self) -> bool {
+        !self.is_isolated() && self.roster.has_majority(|node| self.observations.is_alive(node))
+    }
+
+    /// Returns a snapshot of the roster, the members and the majority.
+    #[must_use]
+    pub fn view(&self) -> ClusterView {
+        ClusterView {
+            local: self.boot.clone(),
+            roster: self.roster.view(),
+            members: self.members(),
+            majority: self.has_majority(),
+            snapshot: self.snapshot(),
+        }
+    }
+
+    /// Returns the roster in the form to persist, so that the node finds its peers after a restart.
+    #[must_use]
+    pub fn snapshot(&self) -> RosterSnapshot {
+        let mut records: Vec<Record> = self.roster.records().cloned().collect();
+        records.sort_unstable_by(|a, b| a.boot.node.cmp(&b.boot.node));
+        RosterSnapshot::new(records)
+    }
+
+    /// Returns a counter that increases whenever [`view`](Self::view) changes.
+    #[must_use]
+    pub fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// Returns whether the node has finished leaving, after which it produces no further output.
+    #[must_use]
+    pub fn has_left(&self) -> bool {
+        self.phase == Phase::Left
+    }
+
+    /// Returns the counters since the start.
+    #[must_use]
+    pub fn counters(&self) -> Counters {
+        Counters {
+            renewals: u64::from(self.detector.identity().gossip_epoch()),
+            transmits_dropped: self.outbox.dropped(),
+            complaints: self.detector.internal_errors(),
+            ..self.counters
+        }
+    }
+
+    fn own_liveness(&self) -> Liveness {
+        match self.phase {
+            Phase::Present => Liveness::Alive,
+            Phase::Leaving { .. } | Phase::Left => Liveness::Left,
+        }
+    }
+}
+
+// Lets a node rejoin after a network partition or a suspension without disturbing the other members.
+impl Membership {
+    /// Detects that the node was suspended or starved of CPU time. All its timers are then overdue, and it
+    /// would suspect members whose acks are waiting unread. It continues as if no time had passed instead,
+    /// restarts the suspicion timeouts, and starts an exchange at once.
+    fn detect_suspension(&mut self, now: Instant) {
+        let Some(due) = self.poll_timeout() else { return };
+        let paused = now.saturating_duration_since(due);
+        if paused <= self.config.timer_lateness_max() {
+            return;
+        }
+        tracing::debug!(?paused, "timers fired far too late; the process was suspended or overloaded");
+        self.counters.pauses += 1;
+        self.detector.resume(now, paused);
+        self.observations.resume(paused);
+        self.evict_at = None;
+        self.exchange_at = now;
+        self.peers.announce_again(now, &mut self.random);
+    }
+
+    /// Resets the detector, if needed, before a message from `sender` is handled. `answered` is whether the
+    /// message shows that the sender also receives from this node.
+    ///
+    /// When a network partition heals, each side has the other marked as down. Every member would have to
+    /// rejoin under a new gossip epoch, repeatedly, while old down declarations circulate. The smaller side
+    /// therefore forgets its declarations before it can spread them, and rejoins a larger side that does not
+    /// have to change.
+    fn handle_contact(&mut self, now: Instant, sender: &Identity, answered: bool) {
+        let across = self.detector.is_down(sender) && self.is_smaller_side();
+        let isolated = answered && self.is_isolated() && self.detector.has_suspect_or_down();
+        if !across && !isolated {
+            if answered {
+                self.detector.record_reply();
+            }
+            return;
+        }
+        self.counters.resets += 1;
+        self.observations.keep_down_members(now);
+        let seed = self.random.next();
+        self.detector.restart(now, seed, answered);
+        // The restart dropped the updates in the detector's gossip queue.
+        if self.peers.may_reply(now, sender.node()) {
+            self.send_full_state(now, sender.node(), true);
+        }
+    }
+
+    /// Emits an event when the majority is lost or regained. The majority is recomputed only if something has
+    /// `changed`.
+    fn watch_majority(&mut self, now: Instant, changed: bool) {
+        let isolated = self.is_isolated();
+        let changed = changed || isolated != std::mem::replace(&mut self.was_isolated, isolated);
+        let holds = if changed { self.has_majority() } else { self.majority.holds() };
+        self.revision += u64::from(holds != self.majority.holds());
+        let alone = self.detector.active() == 0;
+        let event = self.majority.observe(now, holds, alone, self.config.probe_period);
+        event.into_iter().for_each(|event| self.events.push(event));
+    }
+
+    /// Returns whether this node is on the side of a partition that must reset and rejoin. Suspects count as
+    /// being on the other side, because an unnecessary reset is cheap.
+    fn is_smaller_side(&self) -> bool {
+        let is_alive = |node: &NodeId| self.observations.liveness(node) == Some(Liveness::Alive);
+        self.is_isolated() || self.roster.is_smaller_side(is_alive)
+    }
+
+    /// Returns whether no member replies to this node. This is never true in a cluster of two, where neither
+    /// can know which one is at fault.
+    fn is_isolated(&self) -> bool {
+        self.detector.is_isolated() && self.roster.voter_count() > 2
+    }
+}
+
+// Marks other nodes as gone or removed in the roster, after a timeout or at an operator's request.
+
+/// The error returned when a control node cannot be removed. Nothing was changed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum RemoveError {
+    /// The node is not in the roster.
+    #[error("unknown control node {node}; check its name")]
+    Unknown {
+        /// The name that is not in the roster.
+        node: NodeId,
+    },
+    /// The node to remove is the local node.
+    #[error("a node cannot remove itself; make it leave instead")]
+    Own,
+    /// This node has no majority, so its view of the cluster may be wrong.
+    #[error("this node cannot reach a majority of the control nodes; try one that can")]
+    Minority,
+    /// This node is leaving or has left the cluster.
+    #[error("this node is leaving the cluster; try another one")]
+    Leaving,
+}
+
+impl Membership {
+    /// Removes another node permanently. It no longer counts towards majorities, and
+    /// [leaves](crate::MemberEvent::Expelled) if it is running. Its current boot cannot rejoin, but a
+    /// restarted one can. Removing it again has no effect.
+    ///
+    /// # Errors
+    /// Returns [`RemoveError`], and changes nothing, if the node is unknown or local, or if this node is
+    /// leaving or has no majority.
+    pub fn remove(&mut self, now: Instant, node: &NodeId) -> Result<(), RemoveError> {
+        if self.phase != Phase::Present {
+            return Err(RemoveError::Leaving);
+        }
+        if *node == self.boot.node {
+            return Err(RemoveError::Own);
+        }
+        if self.roster.record(node).is_none() {
+            return Err(RemoveError::Unknown { node: node.clone() });
+        }
+        if !self.has_majority() {
+            return Err(RemoveError::Minority);
+        }
+        if let Some(record) = self.roster.write_tombstone(node, Standing::Removed).cloned() {
+            self.roster_changed = true;
+            // This includes the removed node, while it still has a link.
+            self.send_to_peers(record.clone());
+            self.spread(now, record.clone());
+            self.detector.handle_left(now, node, record.generation());
+            self.after_input(now);
+        }
+        Ok(())
+    }
+
+    /// Marks nodes as gone after `gone_after`, and as tombstones after `autoclean_after`, if this node has a
+    /// majority. All nodes write identical records, so the roster changes only once.
+    fn evict_missing(&mut self, now: Instant) {
+        let (gone_after, autoclean_after) = (self.config.gone_after, self.config.autoclean_after);
+        let mut written = Vec::new();
+        let overdue = self.observations.overdue(now, gone_after.min(autoclean_after));
+        if !overdue.is_empty() && self.has_majority() {
+            let cleaned = self.observations.overdue(now, autoclean_after);
+            written.extend(overdue.iter().filter_map(|node| self.roster.evict(node).cloned()));
+            let tombstones = cleaned
+                .iter()
+                .filter_map(|node| self.roster.write_tombstone(node, Standing::Cleaned).cloned());
+            written.extend(tombstones);
+        }
+        if !written.is_empty() {
+            written.into_iter().for_each(|record| self.spread(now, record));
+            self.roster_changed = true;
+            self.observations.refresh_missing(now, &self.roster);
+            self.revision += 1;
+        }
+        self.evict_at = self.observations.next_overdue(now, [gone_after, autoclean_after]);
     }
 }

@@ -1,8 +1,6 @@
 //! Calls through a node's gateway, with the same typed worker and task handles that a control node has.
 
 mod data;
-mod mqtt;
-mod topics;
 
 use std::borrow::Borrow;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,8 +17,9 @@ use phalanx_jobs::{Carrier, CarrierLost, FrameSource, Gateway, LinkNumber, Opera
 
 use crate::client::{AskError, Target};
 use crate::message::{ReplyV2, RequestV2};
-use crate::mqtt::MqttRequest;
-use crate::{Client, EventPage, EventsAsked, Failure, FailureKind, Reply, Request};
+use crate::mqtt::{MqttReply, MqttRequest};
+use crate::topics::{TopicReply, TopicRequest};
+use crate::{Client, EventPage, EventsAsked, Failure, FailureKind, MqttClient, NodeTopics, Reply, Request};
 
 /// The timeout for a request to another control node, in addition to any long-poll time.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -252,5 +251,92 @@ impl Spawn for CurrentRuntime {
 
     fn spawn_blocking(&self, work: Box<dyn FnOnce() + Send>) {
         drop(tokio::task::spawn_blocking(work));
+    }
+}
+
+// Operations on the MQTT clients of any control node.
+impl Calls {
+    /// Returns the MQTT clients of a control node, sorted by client ID.
+    ///
+    /// # Errors
+    /// Returns a [`Failure`]. Its kind is [`NotUnderstood`](crate::FailureKind::NotUnderstood) if that node
+    /// is older than 0.1.4.
+    pub async fn mqtt_clients_of(&self, node: &NodeId) -> Result<Vec<MqttClient>, Failure> {
+        let mut all: Vec<MqttClient> = Vec::new();
+        loop {
+            let after = all.last().map(|last| last.id.clone());
+            let page = self.clients(node, MqttRequest::Clients { only: None, after }).await?;
+            if page.is_empty() {
+                return Ok(all);
+            }
+            all.extend(page);
+        }
+    }
+
+    /// Returns the MQTT client with this ID, if the given control node has it.
+    ///
+    /// # Errors
+    /// See [`mqtt_clients_of`](Self::mqtt_clients_of).
+    pub async fn mqtt_client_of(&self, node: &NodeId, id: &str) -> Result<Option<MqttClient>, Failure> {
+        let request = MqttRequest::Clients { only: Some(id.to_owned()), after: None };
+        Ok(self.clients(node, request).await?.into_iter().next())
+    }
+
+    /// Disconnects an MQTT client from the given control node. If the client is already disconnected,
+    /// discards its persistent session. Returns whether the client existed.
+    ///
+    /// # Errors
+    /// See [`mqtt_clients_of`](Self::mqtt_clients_of).
+    pub async fn kick_mqtt_client_of(&self, node: &NodeId, id: &str) -> Result<bool, Failure> {
+        match self.request_mqtt(node, MqttRequest::Kick(id.to_owned())).await? {
+            MqttReply::Removed(existed) => Ok(existed),
+            _ => Err(unexpected()),
+        }
+    }
+
+    async fn clients(&self, node: &NodeId, request: MqttRequest) -> Result<Vec<MqttClient>, Failure> {
+        match self.request_mqtt(node, request).await? {
+            MqttReply::Clients(clients) => Ok(clients),
+            _ => Err(unexpected()),
+        }
+    }
+
+    async fn request_mqtt(&self, node: &NodeId, request: MqttRequest) -> Result<MqttReply, Failure> {
+        match self.request_node(node, &RequestV2::Mqtt(request), 0).await? {
+            ReplyV2::Mqtt(reply) => Ok(reply),
+            _ => Err(unexpected()),
+        }
+    }
+}
+
+// Queries for the topic subscriptions and counters of any control node.
+impl Calls {
+    /// Returns a control node's subscriptions and topic counters.
+    ///
+    /// # Errors
+    /// Returns a [`Failure`]. Its kind is [`NotUnderstood`](crate::FailureKind::NotUnderstood) if that node
+    /// is older than 0.1.4.
+    pub async fn topics_of(&self, node: &NodeId) -> Result<NodeTopics, Failure> {
+        let mut topics = NodeTopics::default();
+        loop {
+            let after = topics.filters.last_key_value().map(|(filter, _)| filter.clone());
+            let TopicReply::Status { filters, more, figures } =
+                self.request_topics(node, TopicRequest::Status { after }).await?
+            else {
+                return Err(unexpected());
+            };
+            let has_next_page = more && !filters.is_empty();
+            topics.filters.extend(filters);
+            if !has_next_page {
+                return Ok(NodeTopics { figures, ..topics });
+            }
+        }
+    }
+
+    async fn request_topics(&self, node: &NodeId, request: TopicRequest) -> Result<TopicReply, Failure> {
+        match self.request_node(node, &RequestV2::Topics(request), 0).await? {
+            ReplyV2::Topics(reply) => Ok(reply),
+            _ => Err(unexpected()),
+        }
     }
 }

@@ -4,7 +4,6 @@ mod certificates;
 mod error;
 mod events;
 mod jobs;
-mod missing;
 mod mqtt;
 mod nodes;
 mod tokens;

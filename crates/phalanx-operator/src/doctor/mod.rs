@@ -3,7 +3,6 @@
 
 mod cluster;
 mod data;
-mod data_store;
 mod facts;
 mod nodes;
 #[cfg(test)]
@@ -59,7 +58,7 @@ const RULES: &[Rule] = &[
     work::unhealthy_jobs,
     data::unavailable,
     data::orphaned,
-    data_store::damage,
+    data::damage,
     data::without_capacity,
     data::under_replicated,
     work::blocking_handlers,

@@ -31,7 +31,6 @@ mod size;
 mod status;
 mod suggestion;
 mod task;
-mod task_end;
 mod task_lookup;
 mod task_name;
 mod task_row;
@@ -46,6 +45,7 @@ use serde_json::Value;
 
 pub use phalanx_base::{TimeSpan, TimeSpanError};
 
+pub use self::task::{ended_form, until_ended};
 pub use dedup::Repeats;
 pub use error::{Code, Trouble, code_of, told as reason_told};
 pub use event::{event, event_name, told_event};
@@ -71,7 +71,6 @@ pub use size::{Size, SizeError};
 pub use status::status;
 pub use suggestion::{distance, nearest};
 pub use task::{more, state, task};
-pub use task_end::{ended_form, until_ended};
 pub use task_lookup::{ASKED_AT_ONCE_MAX, Listed, Which, asked, find, list, rows_of};
 pub use task_name::{TaskName, TaskNameError, shown};
 pub use task_row::{Row, task_row, tasks};

@@ -1,11 +1,9 @@
 //! The message router of one control node: local subscriptions, the routes of other control nodes, and the
 //! messages queued for them.
 
-mod marks;
-mod peers;
-mod shared_subscriptions;
 mod status;
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,16 +12,17 @@ use bytes::Bytes;
 use phalanx_base::{Boot, NodeId, planted};
 
 use crate::filter::Filter;
-use crate::fingerprint::Hasher;
+use crate::fingerprint::{Hasher, Levels};
 use crate::message::{Delivery, MESSAGE_BYTES_MAX, Message, Qos, SubscriberId, Subscription};
 use crate::now::Now;
 use crate::peer::{Peer, Received};
 use crate::retained::{Retained, RetainedError, RetainedPlace};
 use crate::route_sync::RouteLog;
 use crate::routes::{PeerIndex, Routes};
-use crate::share::Shares;
-use crate::subscriptions::Subscriptions;
+use crate::share::{Shared, Shares};
+use crate::subscriptions::{RouteChecksum, Subscriptions};
 use crate::topic::TopicName;
+use crate::wire::{self, RouteUpdate, SyncRequest, SyncResponse};
 
 pub use status::ExchangeStatus;
 
@@ -384,5 +383,356 @@ impl Exchange {
         self.counters.forwarded += nodes as u64;
         self.publishers.extend(receipt.map(|receipt| (receipt, nodes)));
         receipt
+    }
+}
+
+// Ordering marks in the message stream from one node to others. Every message that arrives before a mark was
+// published before it.
+//
+// Two nodes that receive the same mark can split the sender's messages at that point without gaps or
+// duplicates.
+
+/// The topic that identifies marks. Marks are not matched against subscribers' filters.
+const TOPIC: &str = "$phalanx/mark";
+
+impl Exchange {
+    /// Queues a mark for `nodes`, behind every message published here so far. If this node is among them, its
+    /// mark is appended to `deliveries`. Returns `false` and queues nothing if any of the nodes is
+    /// unreachable.
+    pub fn mark(&mut self, mark: Bytes, nodes: &[NodeId], deliveries: &mut Vec<Delivery>) -> bool {
+        let Ok(topic) = TopicName::new(TOPIC) else { return false };
+        let message = Arc::new(Message::new(topic, mark));
+        let can_get = |node: &NodeId| {
+            *node == self.me.node || self.peers.get(node).is_some_and(crate::peer::Peer::is_available)
+        };
+        if !nodes.iter().all(can_get) {
+            return false;
+        }
+        for node in nodes {
+            match self.peers.get_mut(node) {
+                Some(peer) => peer.outbox.push(message.clone(), None),
+                None => deliveries.push(delivery(message.clone())),
+            }
+        }
+        true
+    }
+
+    /// Returns the node that sent the messages delivered by the last
+    /// [`handle_question`](Self::handle_question).
+    #[must_use]
+    pub fn last_sender(&self) -> Option<&NodeId> {
+        self.last_sender.as_ref()
+    }
+}
+
+fn is_mark(message: &Message) -> bool {
+    message.topic.as_str() == TOPIC
+}
+
+fn delivery(message: Arc<Message>) -> Delivery {
+    Delivery { to: SubscriberId::MARKS, qos: message.qos, message, ids: Vec::new(), retain: false }
+}
+
+// Peer membership, and the requests and responses between control nodes.
+
+/// The number of deliveries after which the rest of a request is left for a resend. One request can hold
+/// thousands of messages, each for thousands of subscribers. The last message may exceed the limit.
+const DELIVERIES_MAX: usize = 64 << 10;
+
+/// The number of removed peers whose received sequence numbers are remembered.
+const REMOVED_PEERS_MAX: usize = 256;
+
+impl Exchange {
+    /// Updates the membership. `known` lists all control nodes including this one, and `live` those that are
+    /// alive. The routes of a node that is no longer in `known` are dropped.
+    pub fn handle_peers(&mut self, now: Now, known: &[Boot], live: &[NodeId]) {
+        self.retained.handle_peers(now, known, live);
+        self.shares.handle_peers(now, known, live);
+        let gone = self.peers.values().filter(|peer| !known.contains(&peer.boot));
+        for node in gone.map(|peer| peer.boot.node.clone()).collect::<Vec<_>>() {
+            self.remove_peer(&node);
+        }
+        for boot in known {
+            self.add_peer(boot);
+        }
+        for peer in self.peers.values_mut() {
+            peer.is_live = live.contains(&peer.boot.node);
+            if !peer.is_live {
+                let (publishers, settled) = (&mut self.publishers, &mut self.settled);
+                peer.outbox.release_receipts(|receipt| settle(publishers, settled, receipt));
+            }
+        }
+        self.settle_subscribers(now);
+    }
+
+    /// Returns the next request to send. At most one request per node is in flight.
+    pub fn poll_question(&mut self, now: Now) -> Option<Question> {
+        self.take_changes();
+        while let Some((to, message)) = self.retained.poll_transmit() {
+            if let Some(peer) = self.peers.get_mut(&to) {
+                peer.push_retained(message);
+            }
+        }
+        let (me, log, subscriptions) = (&self.me, &self.log, &self.subscriptions);
+        self.peers.values_mut().find_map(|peer| {
+            let body = peer.next_request(now, me, log, subscriptions)?;
+            Some(Question { to: peer.boot.node.clone(), body })
+        })
+    }
+
+    /// Handles the outcome of the request that was sent to `from`.
+    pub fn handle_answer(&mut self, now: Now, from: &NodeId, answer: &Answer) {
+        let Some(peer) = self.peers.get_mut(from) else { return };
+        let (publishers, settled) = (&mut self.publishers, &mut self.settled);
+        peer.handle_answer(now, answer, |receipt| settle(publishers, settled, receipt));
+        self.settle_subscribers(now);
+    }
+
+    /// Handles a request from another control node and appends the deliveries for local subscribers to
+    /// `deliveries`. Returns the response, which acknowledges the delivered messages, or `None` if the
+    /// request is malformed or in a newer format.
+    pub fn handle_question(
+        &mut self,
+        now: Now,
+        body: &Bytes,
+        deliveries: &mut Vec<Delivery>,
+    ) -> Option<Bytes> {
+        let request: SyncRequest<'_> = wire::decode(body)?;
+        let boot = self.me.generation;
+        // One of the two nodes may have outdated membership.
+        let peer = self.peers.get_mut(&request.from.node).filter(|peer| peer.boot == request.from);
+        let is_known = request.to == boot
+            && peer.is_some_and(|peer| peer.accept_request(request.epoch, request.request));
+        if !is_known {
+            let response = SyncResponse { boot, is_known, routes_match: false, acked: 0 };
+            return Some(wire::encode(&response));
+        }
+        let from = &request.from.node;
+        for message in request.retained {
+            self.retained.handle_message(now, from, message);
+        }
+        let routes_match = match request.routes {
+            Some(update) => self.apply_route_update(from, &update),
+            None => true,
+        };
+        let peer = self.peers.get_mut(from)?;
+        // A node that sends this request supports topics.
+        peer.is_supported = true;
+        for (at, sent) in (0..).zip(request.messages) {
+            // The sender resends the remaining messages.
+            if deliveries.len() > DELIVERIES_MAX {
+                break;
+            }
+            let number = request.first.saturating_add(at);
+            if !peer.accept_message(number) {
+                continue;
+            }
+            let message = sent.message(now, body);
+            match message.filter(|message| message.expires_at.is_none_or(|at| at > now.at)) {
+                Some(message) if is_mark(&message) => {
+                    deliveries.push(delivery(Arc::new(message)));
+                }
+                Some(message) => {
+                    self.counters.received += 1;
+                    self.subscriptions.deliver(None, &Arc::new(message), deliveries);
+                }
+                None => {}
+            }
+        }
+        let response = SyncResponse { boot, is_known, routes_match, acked: peer.last_received() };
+        if self.last_sender.as_ref() != Some(&request.from.node) {
+            self.last_sender = Some(request.from.node);
+        }
+        Some(wire::encode(&response))
+    }
+
+    /// Settles the subscriptions that all peers have learned of or that have timed out, and drops the route
+    /// changes that all peers have received.
+    fn settle_subscribers(&mut self, now: Now) {
+        let available = self.peers.values().filter(|peer| peer.is_available());
+        let known = available.map(|peer| peer.synced_until().unwrap_or(0)).min();
+        let known = known.unwrap_or_else(|| self.log.end());
+        self.log.truncate_before(known);
+        while let Some((end, receipt, deadline)) = self.subscribers.front()
+            && (*end <= known || *deadline <= now.at)
+        {
+            self.settled.push_back(*receipt);
+            self.subscribers.pop_front();
+        }
+    }
+
+    fn apply_route_update(&mut self, from: &NodeId, update: &RouteUpdate) -> bool {
+        let Some(peer) = self.peers.get(from) else { return false };
+        let index = peer.index;
+        if planted!("stale-routes")
+            && update.is_reset
+            && self.routes.checksum(index) != RouteChecksum::default()
+        {
+            self.routes.set_forward_all(index, false);
+            return true;
+        }
+        if update.is_reset {
+            self.routes.remove(index);
+        }
+        let (added, removed) = (wire::unpack(&update.added), wire::unpack(&update.removed));
+        self.routes.change(index, &added, &removed, &update.shapes);
+        let is_in_sync =
+            planted!("stale-routes") || !update.is_partial && self.routes.checksum(index) == update.checksum;
+        // Forward every message to the peer until its routes are in sync.
+        self.routes.set_forward_all(index, !is_in_sync);
+        update.is_partial || is_in_sync
+    }
+
+    /// Adds a peer for `boot`, unless it is this node or is already a peer.
+    fn add_peer(&mut self, boot: &Boot) {
+        if boot.node == self.me.node || self.peers.contains_key(&boot.node) {
+            return;
+        }
+        let free = (0..=u8::MAX).map(PeerIndex).find(|index| !self.nodes_by_index.contains_key(index));
+        // A cluster never has more control nodes than there are peer indexes.
+        let Some(index) = free else { return };
+        self.last_epoch += 1;
+        self.nodes_by_index.insert(index, boot.node.clone());
+        let mut peer = Peer::new(boot.clone(), index, self.last_epoch);
+        if let Some(at) = self.removed_peers.iter().position(|(former, _)| former == boot) {
+            peer.received = self.removed_peers.remove(at).map(|(_, received)| received).unwrap_or_default();
+        }
+        self.peers.insert(boot.node.clone(), peer);
+        // The peer's routes are not known yet, so forward every message to it.
+        self.routes.set_forward_all(index, true);
+    }
+
+    fn remove_peer(&mut self, node: &NodeId) {
+        if let Some(mut peer) = self.peers.remove(node) {
+            self.nodes_by_index.remove(&peer.index);
+            if !planted!("stale-routes") {
+                self.routes.remove(peer.index);
+            }
+            let (publishers, settled) = (&mut self.publishers, &mut self.settled);
+            peer.outbox.clear(|receipt| settle(publishers, settled, receipt));
+            self.counters.lost += peer.outbox.lost();
+            if self.removed_peers.len() == REMOVED_PEERS_MAX {
+                self.removed_peers.pop_front();
+            }
+            self.removed_peers.push_back((peer.boot, peer.received));
+        }
+    }
+
+    /// Returns the route checksum of each live peer, for status reports.
+    fn peer_checksums(&self) -> impl Iterator<Item = RouteChecksum> {
+        self.peers.values().filter(|peer| peer.is_live).map(|peer| self.routes.checksum(peer.index))
+    }
+}
+
+/// Decrements the number of nodes that a publish receipt waits for, and settles the receipt at zero.
+fn settle(publishers: &mut BTreeMap<Receipt, usize>, settled: &mut VecDeque<Receipt>, receipt: Receipt) {
+    if let Some(nodes) = publishers.get_mut(&receipt) {
+        *nodes -= 1;
+        if *nodes == 0 {
+            publishers.remove(&receipt);
+            settled.push_back(receipt);
+        }
+    }
+}
+
+// Shared subscriptions, such as `$share/workers/plant/#`.
+impl Exchange {
+    /// Returns whether the cluster's limits allow a subscription to `filter`. Only a new share group can
+    /// exceed them.
+    #[must_use]
+    pub fn has_room_for(&self, filter: &Filter) -> bool {
+        filter.shared().is_none_or(|topics| self.shares.allows_group(filter, &topics))
+    }
+
+    /// Sets how many messages from its share groups a subscriber can accept now. `None`, the initial value,
+    /// means that it is disconnected. Call this after every change: [`poll_shared`](Self::poll_shared) never
+    /// exceeds the last value.
+    pub fn set_room(&mut self, now: Now, subscriber: SubscriberId, capacity: Option<usize>) {
+        let capacity = capacity.map(|capacity| u32::try_from(capacity).unwrap_or(u32::MAX));
+        self.shares.set_capacity(now, subscriber, capacity);
+    }
+
+    /// Sets whether a subscriber is denied read access to a share group's topics. A denied subscriber stays
+    /// in the group but receives nothing.
+    pub fn bar(&mut self, now: Now, subscriber: SubscriberId, group: &Filter, is_barred: bool) {
+        self.shares.set_denied(now, subscriber, group, is_barred);
+    }
+
+    /// Returns the next message to deliver to a local member of a share group.
+    pub fn poll_shared(&mut self) -> Option<Shared> {
+        self.shares.poll_shared()
+    }
+
+    /// Requeues the messages that a share group member left unacknowledged when it disconnected, so that
+    /// other members receive them. `messages` must be in delivery order.
+    pub fn give_back(&mut self, now: Now, messages: Vec<(Filter, Arc<Message>)>) {
+        self.shares.requeue(now, messages);
+    }
+
+    /// Returns the next request about share groups. These requests use a separate endpoint, which older
+    /// versions lack.
+    pub fn poll_share_question(&mut self, now: Now) -> Option<Question> {
+        self.shares.poll_request(now)
+    }
+
+    /// Handles the outcome of the share group request that was sent to `from`.
+    pub fn handle_share_answer(&mut self, now: Now, from: &NodeId, answer: &Answer) {
+        self.shares.handle_response(now, from, answer);
+    }
+
+    /// Handles a share group request from another control node. Returns the response, or `None` if the
+    /// request is malformed or in a newer format.
+    pub fn handle_share_question(&mut self, now: Now, body: &Bytes) -> Option<Bytes> {
+        self.shares.handle_request(now, body)
+    }
+
+    fn join_group(
+        &mut self,
+        now: Now,
+        subscriber: SubscriberId,
+        group: &Filter,
+        options: Subscription,
+    ) -> Subscribed {
+        let is_new = self.shares.join(now, subscriber, group, options);
+        let receipt = self.next_receipt();
+        let waits = self.shares.wait_until_known(now, group, receipt);
+        Subscribed { is_new, waiting: waits.then_some(receipt) }
+    }
+
+    /// Passes a message to the matching share groups. Returns the publisher's receipt, which also waits for
+    /// any node that the message was assigned to.
+    fn share(
+        &mut self,
+        now: Now,
+        levels: &Levels,
+        message: &Arc<Message>,
+        waiting: Option<Receipt>,
+    ) -> Option<Receipt> {
+        let receipt = waiting.unwrap_or(Receipt(self.receipts + 1));
+        let nodes = self.shares.publish(now, levels, message, receipt);
+        if nodes == 0 {
+            return waiting;
+        }
+        self.receipts = self.receipts.max(receipt.0);
+        *self.publishers.entry(receipt).or_default() += nodes;
+        Some(receipt)
+    }
+
+    /// Collects the receipts that share groups have settled.
+    fn settle_shares(&mut self) {
+        while let Some(receipt) = self.shares.poll_settled_publish() {
+            settle(&mut self.publishers, &mut self.settled, receipt);
+        }
+        self.settled.extend(std::iter::from_fn(|| self.shares.poll_settled_subscribe()));
+    }
+
+    /// Adds the share groups to `filters` and keeps the `max` entries with the most subscribers.
+    fn with_groups(&self, mut filters: Vec<(Filter, usize)>, max: usize) -> Vec<(Filter, usize)> {
+        filters.extend(self.shares.sizes());
+        if filters.len() > max {
+            filters.sort_by_key(|(_, subscribers)| Reverse(*subscribers));
+            filters.truncate(max);
+        }
+        filters
     }
 }

@@ -7,26 +7,22 @@
 //! treated as if they had been published on its node.
 
 mod group;
-mod members;
 mod peer;
-mod peers;
 mod protocol;
 mod queue;
 mod replay_buffer;
 mod wire;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use phalanx_base::{Boot, NodeId};
 use slab::Slab;
 
-use group::{Group, GroupStatus, Target};
-use members::Member;
-use peer::{Assignment, Peer, Received};
-use replay_buffer::ReplayBuffer;
-
+use self::group::{Group, GroupStatus, Target};
+use self::peer::{Assignment, Peer, Received};
+use self::replay_buffer::ReplayBuffer;
 use crate::exchange::Receipt;
 use crate::filter::Filter;
 use crate::fingerprint::{Hasher, Levels};
@@ -328,5 +324,265 @@ impl Shares {
         self.index.remove(SubscriberId(at as u64), &group.topics);
         self.index.take_changes();
         self.settled_subscribes.extend(group.subscribers);
+    }
+}
+
+// Local members of share groups: their memberships and their capacity.
+
+/// A local subscriber that has shared subscriptions.
+#[derive(Debug, Default)]
+struct Member {
+    /// The number of messages that the subscriber can accept now, or `None` while it is disconnected.
+    capacity: Option<u32>,
+    groups: BTreeSet<usize>,
+    /// The group that last delivered to this member. When several groups have a backlog, the one after it
+    /// goes first.
+    last_served: usize,
+}
+
+impl Shares {
+    /// Adds a member to a group, or updates its subscription options. Returns whether the member is new.
+    pub(crate) fn join(
+        &mut self,
+        now: Now,
+        subscriber: SubscriberId,
+        name: &Filter,
+        options: Subscription,
+    ) -> bool {
+        let Some(at) = self.get_or_create_group(name) else { return false };
+        if !self.groups[at].join(subscriber, options) {
+            return false;
+        }
+        let member = self.members.entry(subscriber).or_default();
+        member.groups.insert(at);
+        let capacity = member.capacity;
+        self.change(at, |group| group.set_capacity(subscriber, capacity));
+        self.report_to_all(at);
+        self.drain_queue(now, at);
+        true
+    }
+
+    /// Removes a member from a group. Returns whether it was a member.
+    pub(crate) fn leave(&mut self, subscriber: SubscriberId, name: &Filter) -> bool {
+        let Some(&at) = self.by_name.get(name) else { return false };
+        let Some(member) = self.members.get_mut(&subscriber) else { return false };
+        if !member.groups.remove(&at) {
+            return false;
+        }
+        if member.groups.is_empty() {
+            self.members.remove(&subscriber);
+        }
+        self.change(at, |group| group.leave(subscriber));
+        self.report_to_all(at);
+        self.remove_if_unused(at);
+        true
+    }
+
+    /// Removes a subscriber from all its groups.
+    pub(crate) fn remove(&mut self, subscriber: SubscriberId) {
+        let Some(member) = self.members.get(&subscriber) else { return };
+        for at in member.groups.clone() {
+            let name = self.groups[at].name.clone();
+            self.leave(subscriber, &name);
+        }
+    }
+
+    /// Returns a subscriber's options in the group `name`, if it is a member.
+    pub(crate) fn get(&self, subscriber: SubscriberId, name: &Filter) -> Option<&Subscription> {
+        self.groups[*self.by_name.get(name)?].options(subscriber)
+    }
+
+    /// Returns a subscriber's shared subscriptions and their options.
+    pub(crate) fn subscriptions_of(
+        &self,
+        subscriber: SubscriberId,
+    ) -> impl Iterator<Item = (&Filter, &Subscription)> {
+        let groups = self.members.get(&subscriber).into_iter().flat_map(|member| &member.groups);
+        groups.filter_map(move |at| Some((&self.groups[*at].name, self.groups[*at].options(subscriber)?)))
+    }
+
+    /// Returns the groups that have local members, each with its number of local members.
+    pub(crate) fn sizes(&self) -> impl Iterator<Item = (Filter, usize)> {
+        let groups = self.groups.iter().map(|(_, group)| (group.name.clone(), group.members()));
+        groups.filter(|(_, members)| *members > 0)
+    }
+
+    /// Sets how many messages a member can accept now, and assigns queued messages to it. `None` means that
+    /// it is disconnected.
+    pub(crate) fn set_capacity(&mut self, now: Now, subscriber: SubscriberId, capacity: Option<u32>) {
+        let Some(member) = self.members.get_mut(&subscriber) else { return };
+        let before = std::mem::replace(&mut member.capacity, capacity);
+        let (is_ready, is_connected) = (capacity > Some(0), capacity.is_some());
+        if is_ready == (before > Some(0)) && is_connected == before.is_some() {
+            return;
+        }
+        let (first, served) = (member.groups.clone(), member.last_served);
+        for &at in &first {
+            self.change(at, |group| group.set_capacity(subscriber, capacity));
+            if is_connected != before.is_some() {
+                self.report_to_all(at);
+            }
+        }
+        // Take one message from each group in turn, so that no group uses up the member's capacity.
+        let mut waiting: VecDeque<usize> =
+            first.range(served + 1..).chain(first.range(..=served)).copied().collect();
+        while let Some(at) = waiting.pop_front()
+            && self.members.get(&subscriber).is_some_and(|member| member.capacity > Some(0))
+        {
+            if self.dispatch_one(now, at) {
+                waiting.push_back(at);
+                if let Some(member) = self.members.get_mut(&subscriber) {
+                    member.last_served = at;
+                }
+            }
+        }
+    }
+
+    /// Sets whether a member is denied read access to a group's topics.
+    pub(crate) fn set_denied(&mut self, now: Now, subscriber: SubscriberId, name: &Filter, is_denied: bool) {
+        let (Some(&at), Some(member)) = (self.by_name.get(name), self.members.get(&subscriber)) else {
+            return;
+        };
+        let capacity = member.capacity;
+        self.change(at, |group| {
+            group.set_denied(subscriber, is_denied);
+            group.set_capacity(subscriber, capacity);
+        });
+        self.report_to_all(at);
+        self.drain_queue(now, at);
+    }
+
+    /// Applies `change` to a group's local members. If a member is then ready, notifies the nodes that last
+    /// saw the group as full.
+    fn change(&mut self, at: usize, change: impl FnOnce(&mut Group)) {
+        let group = &mut self.groups[at];
+        change(group);
+        if group.ready().len() > 0 {
+            for node in std::mem::take(&mut group.reported_full) {
+                if let Some(peer) = self.peers.get_mut(&node) {
+                    peer.schedule_report(&group.name);
+                }
+            }
+        }
+    }
+
+    fn report_to_all(&mut self, at: usize) {
+        for peer in self.peers.values_mut().filter(|peer| peer.is_supported) {
+            peer.schedule_report(&self.groups[at].name);
+        }
+    }
+}
+
+// Peer membership for share groups, and the reassignment of messages when a peer fails.
+
+/// The number of removed peers whose received sequence numbers are remembered.
+const REMOVED_PEERS_MAX: usize = 256;
+
+impl Shares {
+    /// Updates the membership. `known` lists all control nodes including this one, and `live` those that are
+    /// alive.
+    pub(crate) fn handle_peers(&mut self, now: Now, known: &[Boot], live: &[NodeId]) {
+        let gone = self.peers.values().filter(|peer| !known.contains(&peer.boot));
+        for node in gone.map(|peer| peer.boot.node.clone()).collect::<Vec<_>>() {
+            self.remove_peer(now, &node);
+        }
+        for boot in known {
+            if boot.node != self.me.node && !self.peers.contains_key(&boot.node) {
+                self.add_peer(boot);
+            }
+        }
+        let mut returned = Vec::new();
+        for peer in self.peers.values_mut() {
+            peer.is_live = live.contains(&peer.boot.node);
+            if !peer.is_live {
+                let node = peer.boot.node.clone();
+                returned.push((node, peer.reclaim()));
+                self.settled_publishes.extend(peer.take_receipts());
+            }
+        }
+        for (node, messages) in returned {
+            self.reassign(now, &node, messages);
+        }
+        self.handle_availability_change();
+        self.drain_queues(now);
+    }
+
+    /// Re-evaluates everything that waits for peers, after a peer has become available or unavailable.
+    fn handle_availability_change(&mut self) {
+        self.update_awaits_groups();
+        for at in self.all_groups() {
+            self.settle_subscribers(at);
+        }
+    }
+
+    fn all_groups(&self) -> Vec<usize> {
+        self.groups.iter().map(|(at, _)| at).collect()
+    }
+
+    /// Assigns the queued messages of all groups for as long as members are ready.
+    fn drain_queues(&mut self, now: Now) {
+        for at in self.all_groups() {
+            self.drain_queue(now, at);
+        }
+    }
+
+    fn add_peer(&mut self, boot: &Boot) {
+        self.last_epoch += 1;
+        let former = self.removed_peers.iter().position(|(former, _)| former == boot);
+        let received = former.and_then(|at| self.removed_peers.remove(at)).map(|(_, received)| received);
+        let peer = Peer::new(boot.clone(), self.last_epoch, self.own_groups(), received.unwrap_or_default());
+        self.peers.insert(boot.node.clone(), peer);
+    }
+
+    fn remove_peer(&mut self, now: Now, node: &NodeId) {
+        let Some(mut peer) = self.peers.remove(node) else { return };
+        self.reassign(now, node, peer.clear());
+        for at in self.all_groups() {
+            self.groups[at].remove_node(node);
+            self.remove_if_unused(at);
+        }
+        if self.removed_peers.len() == REMOVED_PEERS_MAX {
+            self.removed_peers.pop_front();
+        }
+        self.removed_peers.push_back((peer.boot, peer.received));
+    }
+
+    /// Returns the names of the groups that have local members.
+    fn own_groups(&self) -> BTreeSet<Filter> {
+        self.sizes().map(|(name, _)| name).collect()
+    }
+
+    /// Returns messages that were assigned to `node` to their groups' queues, and settles their receipts.
+    fn reassign(&mut self, now: Now, node: &NodeId, messages: Vec<Assignment>) {
+        let mut groups = BTreeMap::<Filter, Vec<_>>::new();
+        for Assignment { group, message, receipt, .. } in messages {
+            self.settled_publishes.extend(receipt);
+            groups.entry(group).or_default().push(message);
+        }
+        for (name, messages) in groups {
+            let Some(&at) = self.by_name.get(&name) else { continue };
+            let group = &mut self.groups[at];
+            group.release(node, messages.len());
+            self.lost += group.queue.put_back(messages);
+            self.drain_queue(now, at);
+        }
+    }
+
+    /// Updates `awaits_groups`, and clears the replay buffer once all available peers have reported their
+    /// groups.
+    fn update_awaits_groups(&mut self) {
+        self.awaits_groups = self.peers.values().any(|peer| peer.can_receive() && !peer.has_reported_all);
+        if !self.awaits_groups {
+            self.replay.clear();
+        }
+    }
+
+    /// Settles a group's subscribe receipts if all available peers know the group.
+    fn settle_subscribers(&mut self, at: usize) {
+        let group = &mut self.groups[at];
+        let mut available = self.peers.values().filter(|peer| peer.can_receive());
+        if !group.subscribers.is_empty() && available.all(|peer| group.known_at.contains(&peer.boot.node)) {
+            self.settled_subscribes.extend(group.subscribers.drain(..));
+        }
     }
 }

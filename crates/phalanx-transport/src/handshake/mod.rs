@@ -25,21 +25,20 @@
 mod error;
 mod introduction;
 mod message;
-mod secret_id;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use phalanx_base::{Boot, Role};
 
+use self::message::{Message, Verdict, encode_proof};
+use crate::trust::{Certificate, Credential, LocalNode, SecretId, SignedCertificate};
+
 pub(crate) use error::WRONG_SECRET;
 pub use error::{HandshakeError, Refusal, Step, WireRange};
 pub use introduction::Introduction;
 pub(crate) use message::Hello;
 pub use message::{MESSAGE_BYTES_MAX, NONCE_BYTES};
-use message::{Message, Verdict, encode_proof};
-
-use crate::trust::{Certificate, Credential, LocalNode, SignedCertificate};
 
 /// The number of bytes taken from the TLS exporter.
 pub const EXPORTER_BYTES: usize = 32;
@@ -413,3 +412,12 @@ fn signed_bytes(end: End, exporter: &[u8; EXPORTER_BYTES], transcript: &Transcri
 
 #[cfg(test)]
 mod tests;
+
+// Identifies the secret that a handshake used.
+impl Handshake {
+    /// Returns the ID of the secret with which both ends authenticated. Only meaningful after the handshake
+    /// has succeeded.
+    pub(crate) fn secret_id(&self) -> SecretId {
+        self.credential.present_public()
+    }
+}

@@ -1,32 +1,30 @@
 //! A link: an authenticated connection between two nodes, independent of its transport.
 
-mod handshake_info;
-mod liveness;
 mod memory;
 mod stream;
-mod weak;
 
 use std::fmt;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use phalanx_base::{Boot, Lane, Role, TransportKind};
+use tokio::time::{Instant, sleep};
 
+use self::memory::MemoryCarrier;
+use self::stream::{RecvHalf, SendHalf};
 use crate::bulk;
 use crate::close::{CloseReason, LinkLost};
-use crate::handshake::Introduction;
+use crate::handshake::{Handshake, Introduction};
 use crate::link_error::DatagramError;
 use crate::mux::carrier::{Halves, MuxCarrier};
 use crate::quic::carrier::{Arrival, QuicCarrier};
 use crate::traffic::StreamsMax;
-pub(crate) use handshake_info::HandshakeInfo;
-use memory::MemoryCarrier;
+use crate::trust::{Certificate, SecretId};
+
 pub use stream::{FrameReceiver, FrameSender};
-use stream::{RecvHalf, SendHalf};
-pub(crate) use weak::WeakLink;
 
 /// The node at the other end of a link.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -370,4 +368,130 @@ fn mux_stream((send, recv): Halves) -> (FrameSender, FrameReceiver) {
 
 fn memory_stream((send, recv): memory::Halves) -> (FrameSender, FrameReceiver) {
     (FrameSender::new(SendHalf::Memory(send)), FrameReceiver::new(RecvHalf::Memory(recv)))
+}
+
+// The handshake results that a link retains.
+
+/// The results of a link's handshake other than the peer's identity.
+#[derive(Default)]
+pub(crate) struct HandshakeInfo {
+    introduction: Introduction,
+    certificate: Option<Arc<Certificate>>,
+    /// The secret with which both ends authenticated, or `None` for an in-memory link.
+    secret_id: Option<SecretId>,
+}
+
+impl HandshakeInfo {
+    pub(crate) fn from_handshake(handshake: &Handshake) -> Self {
+        let certificate = handshake.passport().cloned();
+        Self { introduction: *handshake.introduction(), certificate, secret_id: Some(handshake.secret_id()) }
+    }
+}
+
+impl Link {
+    /// Returns the certificate with which the peer authenticated, or `None` if it used the secret or a worker
+    /// credential.
+    #[must_use]
+    pub fn passport(&self) -> Option<&Arc<Certificate>> {
+        self.0.handshake_info.certificate.as_ref()
+    }
+
+    /// Returns the [public key](crate::Credential::present_public) of the secret with which both ends
+    /// authenticated, or `None` for an in-memory link.
+    #[must_use]
+    pub fn proved_by(&self) -> Option<&[u8; 32]> {
+        self.0.handshake_info.secret_id.as_ref()
+    }
+}
+
+// A weak reference to a link.
+
+/// A reference to a link that does not keep the link alive.
+pub(crate) struct WeakLink(Weak<Inner>);
+
+impl WeakLink {
+    pub(crate) fn is_alive(&self) -> bool {
+        self.0.strong_count() > 0
+    }
+
+    pub(crate) fn upgrade(&self) -> Option<Link> {
+        self.0.upgrade().map(Link)
+    }
+}
+
+impl Link {
+    pub(crate) fn downgrade(&self) -> WeakLink {
+        WeakLink(Arc::downgrade(&self.0))
+    }
+}
+
+// An on-demand check of whether a link's peer is alive.
+
+/// The initial interval for polling for the peer's answer. It is short because most peers are nearby.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(2);
+/// The maximum polling interval. At this interval the ping is also repeated, in case one was lost.
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(100);
+
+/// How long the peer has to answer after an ICMP hint that its port is closed, in addition to two round
+/// trips. The peer may delay an acknowledgement by 25 ms.
+const HINT_GRACE: Duration = Duration::from_millis(50);
+
+impl Link {
+    /// Pings the peer and returns `true` as soon as it sends an authenticated response. Returns `false` if
+    /// `limit` expires, if the link is lost, or shortly after the peer's host reports that its port is
+    /// closed. The peer of an in-memory link is alive as long as the link is open.
+    ///
+    /// Cancellation safe.
+    pub async fn answers(&self, limit: Duration) -> bool {
+        let (mut until, mut interval) = (Instant::now() + limit, POLL_INTERVAL_MIN);
+        let (before, hints) = (self.response_count(), self.hints());
+        let mut is_hinted = false;
+        self.ping();
+        while !self.is_closed() {
+            if self.response_count() > before || matches!(self.0.carrier, Carrier::Memory(_)) {
+                return true;
+            }
+            if !is_hinted && self.hints() > hints {
+                // Any host can forge the hint, so ping the peer once more.
+                (is_hinted, interval) = (true, POLL_INTERVAL_MIN);
+                until = until.min(Instant::now() + HINT_GRACE + 2 * self.round_trip());
+                self.ping();
+            }
+            let left = until.saturating_duration_since(Instant::now());
+            if left.is_zero() {
+                return false;
+            }
+            sleep(interval.min(left)).await;
+            if interval == POLL_INTERVAL_MAX {
+                self.ping();
+            }
+            interval = (interval * 2).min(POLL_INTERVAL_MAX);
+        }
+        false
+    }
+
+    fn ping(&self) {
+        match &self.0.carrier {
+            Carrier::Quic(quic) => quic.ping(),
+            Carrier::Mux(mux) => mux.ping(),
+            Carrier::Memory(_) => {}
+        }
+    }
+
+    fn response_count(&self) -> u64 {
+        match &self.0.carrier {
+            Carrier::Quic(quic) => quic.acknowledged(),
+            Carrier::Mux(mux) => mux.answered(),
+            Carrier::Memory(_) => 0,
+        }
+    }
+
+    /// Returns the number of ICMP hints that the peer's port is closed. Always 0 for TCP links, which end
+    /// when the peer's process dies.
+    fn hints(&self) -> u64 {
+        match &self.0.carrier {
+            Carrier::Quic(quic) => quic.hints(),
+            Carrier::Mux(_) | Carrier::Memory(_) => 0,
+        }
+    }
 }

@@ -12,7 +12,7 @@ use zeroize::Zeroizing;
 use super::certificate::{
     Certificate, CertificateError, CertificateKey, CertificateKind, SignedCertificate, next_key_bytes,
 };
-use super::rotation::next_secret_bytes;
+use super::credential::next_secret_bytes;
 use super::secret::{KEY_BYTES, pair};
 use super::text::{self, SecretTextError};
 

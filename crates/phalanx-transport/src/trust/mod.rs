@@ -6,12 +6,12 @@ mod credential;
 mod login;
 mod password;
 mod permissions;
-mod rotation;
-mod seal;
 mod secret;
 mod secrets;
 mod text;
 
+pub use self::credential::CredentialChanges;
+pub(crate) use self::credential::SecretId;
 pub use certificate::{
     Certificate, CertificateError, CertificateKey, CertificateKind, PASSPORT_BYTES_MAX, SignedCertificate,
 };
@@ -22,8 +22,6 @@ pub(crate) use credential::SIGNATURE_BYTES;
 pub use login::{Login, LoginError};
 pub use password::{PASSWORD_BYTES_MAX, PASSWORD_CHARACTERS_MIN, PasswordError};
 pub use permissions::{OperatorRole, Permissions, PermissionsError, UnknownRole};
-pub use rotation::CredentialChanges;
-pub(crate) use rotation::SecretId;
 pub use secret::{Secret, WorkerCredential};
 pub use secrets::{Secrets, SecretsError, WorkerCredentials};
 pub use text::SecretTextError;

@@ -11,7 +11,6 @@ mod inbox;
 mod input;
 mod log_throttle;
 mod mqtt;
-mod page;
 mod peer_client;
 mod peer_handler;
 mod publish;

@@ -11,7 +11,9 @@ use phalanx_base::{Boot, ClusterSeal, Entropy, NodeId};
 use phalanx_jobs::{ClientQuestions, ControlService};
 use phalanx_membership::ClusterView;
 use phalanx_mqtt::Contested;
-use phalanx_topics::{Delivery, Exchange, Message, Now, Qos, Receipt, SubscriberId, Subscription};
+use phalanx_topics::{
+    Delivery, Exchange, Filter, Message, Now, Qos, Receipt, SubscriberId, Subscription, TopicName,
+};
 use tokio::sync::{mpsc, watch};
 use tokio::task::yield_now;
 use tokio::time::{Duration, Instant};
@@ -21,7 +23,6 @@ use super::error::TopicPublishError;
 use super::input::{Done, Input, TopicsStatus};
 use super::log_throttle::LogThrottle;
 use super::mqtt::{self, Broker};
-use super::page::page;
 use super::peer_client::{PeerClient, request_peer};
 use super::readers::Readers;
 use super::retained_store::RetainedStore;
@@ -407,4 +408,31 @@ async fn next_completion(broker: Option<&mut Broker>) -> mqtt::Completion {
 
 fn now(wall_clock: &dyn WallClock) -> Now {
     Now { at: Instant::now().into_std(), unix_ms: wall_clock.unix_ms() }
+}
+
+// Pagination of retained messages.
+
+/// The size in bytes at which a page is complete. The last message may exceed it.
+const PAGE_BYTES_MAX: usize = 512 << 10;
+
+/// The maximum number of retained messages per page.
+const PAGE_MAX: usize = 1_000;
+
+/// Returns the next page of retained messages that match `filter`, starting after the topic `after`.
+pub(super) fn page(
+    now: Now,
+    exchange: &Exchange,
+    filter: &Filter,
+    mut after: Option<TopicName>,
+) -> Vec<Arc<Message>> {
+    let (mut page, mut bytes) = (Vec::new(), 0);
+    while page.len() < PAGE_MAX
+        && bytes < PAGE_BYTES_MAX
+        && let Some(message) = exchange.next_retained(now, filter, after.as_ref())
+    {
+        bytes += message.bytes();
+        after = Some(message.topic.clone());
+        page.push(message);
+    }
+    page
 }

@@ -1,16 +1,12 @@
 //! The running demo: its processes, their reported state, and the event loop that drives them.
 
 mod addresses;
-mod dispatch;
 mod faults;
-mod freeze;
-mod interruption;
 mod journal;
 mod live;
 mod process;
 mod scenarios;
 mod script;
-mod watches;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::error::Error;
@@ -23,17 +19,16 @@ use tempfile::TempDir;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
+use self::addresses::free_addresses;
+use self::journal::{Journal, Tone};
+use self::live::Dashboard;
+use self::process::{NodeArgs, NodeMessage, Processes};
 use crate::AnyError;
 use crate::checks::{Daemon, Data, Fleet, Job, Operations, Topics};
-use crate::cluster::{Changes, ClusterState, Counts, Watch};
-use crate::protocol::{Drivers, Order, Tcp};
+use crate::cluster::{Changes, ClusterState, Condition, Counts, WAIT_TIMEOUT, Watch};
+use crate::protocol::{Drivers, Notice, Order, Tcp};
 use crate::report::Findings;
 use crate::work::Work;
-use addresses::free_addresses;
-use interruption::interruption;
-use journal::{Journal, Tone};
-use live::Dashboard;
-use process::{NodeArgs, NodeMessage, Processes};
 
 pub(crate) use journal::Mark;
 pub(crate) use live::Screen;
@@ -353,4 +348,163 @@ impl Demo {
             self.findings.rss_bytes_max = self.findings.rss_bytes_max.max(resident);
         }
     }
+}
+
+// Routes each message from a node to the part of the demo that tracks it. The end of a node's output means
+// that the node has exited.
+impl Demo {
+    async fn handle_message(&mut self, NodeMessage { node, notice }: NodeMessage) -> Result<(), AnyError> {
+        match notice {
+            Some(Notice::Shipped { number, result }) => self.work.handle_shipped(number, &result),
+            Some(Notice::Done { number, result }) => self.operations.handle(number, result, &self.cluster),
+            Some(Notice::JobApplied { result }) => {
+                if let Some(job) = &mut self.job {
+                    job.applied = Some(result);
+                }
+            }
+            Some(Notice::Job(seen)) => {
+                let is_at_rest = self.is_stable();
+                if let Some(job) = &mut self.job {
+                    job.handle(seen, &self.cluster, is_at_rest);
+                }
+            }
+            Some(Notice::Topics(notice)) => self.handle_topics(&node, notice),
+            Some(Notice::Data(notice)) => {
+                if let Some(data) = &mut self.data {
+                    data.handle(&node, notice);
+                }
+            }
+            Some(Notice::Complained { line }) => self.log_error(&format!("{node} stderr: {line}")),
+            Some(notice) => self.cluster.handle(now(), &node, notice),
+            None => self.handle_exit(&node).await?,
+        }
+        Ok(())
+    }
+
+    /// Handles the exit of a node's process. Killed nodes are ignored, because they were already removed from
+    /// the cluster state.
+    async fn handle_exit(&mut self, node: &str) -> Result<(), AnyError> {
+        let (is_control, is_worker) =
+            (self.cluster.controls.contains(node), self.cluster.workers.contains(node));
+        if !is_control && !is_worker {
+            return Ok(());
+        }
+        self.cluster.exited(now(), node);
+        self.changed_at = now();
+        let is_graceful = self.processes.reap(node).await;
+        self.record_departure(node);
+        if is_graceful && let Some(leave) = self.leaves.get_mut(node) {
+            let moved =
+                leave.hosted.iter().filter(|worker| self.cluster.is_hosted_elsewhere(worker, node)).count();
+            leave.moved_before_exit = Some(moved);
+            let all = leave.hosted.len();
+            self.log(&format!("{node} exited; {moved} of its {all} workers had already moved"));
+        } else {
+            self.findings.ended_by_themselves += 1;
+            self.log_error(&format!("{node} exited unexpectedly"));
+            self.operations.killed(now());
+            if is_control {
+                self.cluster.control_crashed(node);
+            }
+        }
+        self.node_lost(node);
+        if is_control {
+            self.control_gone(node);
+            if self.accepts_keys {
+                self.watch(Condition::Balanced);
+            }
+        } else {
+            self.cluster.worker_gone(node);
+            self.broadcast_workers().await?;
+        }
+        Ok(())
+    }
+}
+
+// Waiting for cluster conditions, either inline or in the background.
+
+/// The maximum number of background watches, which bounds memory when a key is held down.
+const WATCHES_MAX: usize = 100;
+
+impl Demo {
+    /// Runs the event loop until `condition` holds. Returns the milliseconds from `since` until then, or
+    /// `None` on timeout.
+    pub(crate) async fn wait(
+        &mut self,
+        condition: &Condition,
+        since: Instant,
+    ) -> Result<Option<u64>, AnyError> {
+        let until = now() + WAIT_TIMEOUT;
+        loop {
+            if let Some(at) = condition.holds(&self.cluster, since, now()) {
+                return Ok(Some(self.condition_met(condition, at - since)));
+            }
+            if now() >= until {
+                self.log_error(&condition.timeout_message());
+                return Ok(None);
+            }
+            self.step().await?;
+        }
+    }
+
+    /// Watches `condition` in the background, and logs when it holds or times out.
+    pub(crate) fn watch(&mut self, condition: Condition) {
+        if self.watches.len() < WATCHES_MAX {
+            self.watches.push(Watch { condition, since: now(), deadline: now() + WAIT_TIMEOUT });
+        }
+    }
+
+    fn poll_watches(&mut self) {
+        for watch in std::mem::take(&mut self.watches) {
+            if let Some(at) = watch.condition.holds(&self.cluster, watch.since, now()) {
+                self.condition_met(&watch.condition, at - watch.since);
+            } else if now() >= watch.deadline {
+                self.log_error(&watch.condition.timeout_message());
+            } else {
+                self.watches.push(watch);
+            }
+        }
+    }
+
+    fn condition_met(&mut self, condition: &Condition, after: Duration) -> u64 {
+        let after_ms = millis(after);
+        self.log_success(&condition.success_message(after_ms));
+        match condition {
+            Condition::NotConnected(worker) => self.node_lost(worker),
+            Condition::Balanced => {
+                if let Some(change) = self.changes.finish(self.elapsed(), &self.cluster)
+                    && let (Some(workers), Some(partitions)) = (change.workers, change.partitions)
+                {
+                    self.log_success(&format!(
+                        "workers moved: {} (minimum {}); partitions moved: {} (minimum {})",
+                        workers.moved, workers.ideal, partitions.partitions, partitions.ideal
+                    ));
+                }
+            }
+            _ => {}
+        }
+        after_ms
+    }
+}
+
+// Handling of Ctrl-C and `SIGTERM`.
+
+/// Returns a channel that receives a message on Ctrl-C or `SIGTERM`, so that the demo can stop the cluster
+/// and restore the terminal.
+fn interruption() -> std::io::Result<mpsc::Receiver<()>> {
+    let (interrupt, interrupted) = mpsc::channel(1);
+    #[cfg(unix)]
+    let mut terminated = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
+    tokio::spawn(async move {
+        #[cfg(unix)]
+        tokio::select! {
+            biased;
+            _ = tokio::signal::ctrl_c() => {}
+            _ = terminated.recv() => {}
+        }
+        #[cfg(not(unix))]
+        let _ = tokio::signal::ctrl_c().await;
+        let _ = interrupt.send(()).await;
+    });
+    Ok(interrupted)
 }

@@ -1,7 +1,7 @@
 //! Tests that replicas follow new workers and a changed policy, a few shards at a time.
 
 use super::*;
-use crate::coordinator::rebalance::MOVING_MAX;
+use crate::coordinator::MOVING_MAX;
 
 impl Cluster {
     fn share(&self, number: usize) -> usize {

@@ -1,33 +1,35 @@
 //! A shard of proxies, which routes links, frames and calls to them and manages their timers.
 
-mod departure;
-mod handovers;
-mod link_state;
 mod moves;
-mod queries;
 mod timers;
-mod traces;
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use phalanx_base::{Generation, Lane, NodeId, Role};
+use phalanx_base::{Fence, Generation, Lane, NodeId, NodeStatus, Role, TraceParent};
 
 use self::moves::Moves;
 use self::timers::Timers;
 use super::boots::BatchResult;
-use super::drain::Draining;
+use super::drain::{Blocked, BlockedList, DrainProgress, Draining};
 use super::mass::{Losses, Presence};
-use super::{ControlEvent, Effects, HandledClasses, LinkEnd, Proxy, ProxyCall, WorkerLink};
+use super::{
+    ControlEvent, Effects, Handle, HandledClasses, LinkEnd, LossCounts, MissedWorker, Proxy, ProxyCall,
+    WorkerLink,
+};
 use crate::config::Config;
+use crate::counts::ControlCounts;
 use crate::exit_status::TaskEnding;
 use crate::outcome::{Outcome, Reason};
 use crate::ownership::Owners;
 use crate::session::LinkNumber;
 use crate::transmit::Transmit;
-use crate::wire::{CallId, ClassId, Frame, Kind, TaskId};
+use crate::wire::{
+    CallId, ClassId, Declined, Frame, HostedWorker, Hosting, Kind, Offer, TaskId, TracedFrame, Wanted,
+};
 
 /// The maximum number of proxies in one shard, so that 16 shards hold a million workers.
 const PROXIES_MAX: usize = 65_536;
@@ -382,4 +384,214 @@ impl ShardCore {
 /// gauges.
 fn is_routine(kind: u8) -> bool {
     [Kind::Outcome, Kind::Report, Kind::Gauge].iter().any(|routine| *routine as u8 == kind)
+}
+
+// Read-only queries about a shard's workers.
+impl ShardCore {
+    /// Iterates over the shard's workers with their status and, if they are hosted here, their fence.
+    pub fn workers(&self) -> impl Iterator<Item = (&NodeId, NodeStatus, Option<Fence>)> {
+        self.proxies
+            .iter()
+            .map(|(worker, proxy)| (worker, proxy.status(), proxy.serving().map(|(_, fence, _)| fence)))
+    }
+
+    /// Returns a worker's details if it is hosted here.
+    #[must_use]
+    pub fn hosted(&self, worker: &NodeId) -> Option<HostedWorker> {
+        self.proxies.get(worker)?.hosted()
+    }
+
+    /// Iterates over the details of the hosted workers in name order, starting after the name `after`.
+    pub fn hosted_after(&self, after: Option<&NodeId>) -> impl Iterator<Item = HostedWorker> {
+        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+        self.proxies.range::<NodeId, _>((from, Bound::Unbounded)).filter_map(|(_, proxy)| proxy.hosted())
+    }
+
+    /// Returns whether this node hosts `worker`, expects a change of host, has lost it, or does not know it.
+    #[must_use]
+    pub fn hosting(&self, worker: &NodeId) -> Hosting {
+        self.proxies.get(worker).map_or(Hosting::Unknown, Proxy::hosting)
+    }
+
+    /// Returns the link, fence and generation to use for transfers, if this node hosts `worker`.
+    #[must_use]
+    pub fn serving(&self, worker: &NodeId) -> Option<(LinkNumber, Fence, Generation)> {
+        self.proxies.get(worker)?.serving()
+    }
+
+    /// Returns whether this shard follows the events of `task` in the given boot of `worker`.
+    #[must_use]
+    pub fn follows(&self, worker: &NodeId, generation: Generation, task: &TaskId) -> bool {
+        self.proxies.get(worker).is_some_and(|proxy| proxy.follows(generation, task))
+    }
+
+    /// Returns the details of a worker that disconnected without leaving gracefully, for as long as its proxy
+    /// is kept.
+    #[must_use]
+    pub fn missed(&self, now: Instant, worker: &NodeId) -> Option<MissedWorker> {
+        self.proxies.get(worker)?.missed(now)
+    }
+
+    /// Returns the numbers of hosted and lost workers. Any `handle_…` call may change them.
+    #[must_use]
+    pub fn losses(&self) -> LossCounts {
+        self.losses.counts()
+    }
+
+    /// Adds this shard's hosted workers and handover counts to `counts`.
+    pub(crate) fn collect_counts(&self, counts: &mut ControlCounts) {
+        for (_, status, _) in self.workers().filter(|(_, _, hosted)| hosted.is_some()) {
+            *counts.workers.entry(status).or_default() += 1;
+        }
+        counts.handovers = self.effects.handovers.clone();
+        counts.handovers.waiting = self.moves.waiting() as u64;
+    }
+
+    /// Returns whether the shard has no calls in flight and hosts no worker that belongs to another owner, so
+    /// that this node can leave.
+    #[must_use]
+    pub fn is_empty_handed(&self) -> bool {
+        self.proxies.values().all(|proxy| proxy.is_drained(self.owners.as_ref()))
+    }
+}
+
+// The drain of a shard whose node is leaving: its progress, its blockers and the final release of workers.
+impl ShardCore {
+    /// Immediately releases all hosted workers that have another owner, because this node must leave. Events
+    /// that handlers are still processing are redelivered to the next owner.
+    pub fn release_all(&mut self, now: Instant) {
+        let (mut released, mut reasons) = (Vec::new(), BlockedList::default());
+        let since = self.draining.as_ref().map_or(now, Draining::since);
+        for (worker, proxy) in &mut self.proxies {
+            let blocked = proxy.blocked(now, since, self.owners.as_ref());
+            if proxy.release(now, self.owners.as_ref(), &mut self.effects) {
+                released.push(worker.clone());
+                blocked.into_iter().for_each(|blocked| reasons.add(blocked));
+            }
+        }
+        if let Some(draining) = &mut self.draining {
+            draining.record_released(&released, reasons.into_vec());
+        }
+        for worker in &released {
+            self.refresh(worker);
+        }
+    }
+
+    /// Returns the progress of this shard's drain. All counts are zero unless the node is leaving.
+    #[must_use]
+    pub fn drain_progress(&self, now: Instant) -> DrainProgress {
+        self.draining
+            .as_ref()
+            .map_or_else(DrainProgress::default, |draining| draining.progress(self.blocked(now)))
+    }
+
+    /// Returns the workers whose handover is blocked, with the reasons.
+    fn blocked(&self, now: Instant) -> Vec<Blocked> {
+        let Some(draining) = &self.draining else { return Vec::new() };
+        let mut list = BlockedList::default();
+        for proxy in self.proxies.values() {
+            if let Some(blocked) = proxy.blocked(now, draining.since(), self.owners.as_ref()) {
+                list.add(blocked);
+            }
+        }
+        list.into_vec()
+    }
+}
+
+// Handovers in a shard: starting them, and handling other control nodes' handover messages.
+impl ShardCore {
+    /// Starts queued handovers, as far as the rate limit allows.
+    fn start_handovers(&mut self, now: Instant) {
+        while let Some(worker) = self.moves.start_next(now) {
+            if let Some(proxy) = self.proxies.get_mut(&worker) {
+                proxy.start_handover(now, self.owners.as_ref(), &mut self.effects);
+            }
+            self.refresh(&worker);
+        }
+    }
+
+    /// Handles a request for a worker from another control node that has a link to it.
+    pub fn handle_wanted(&mut self, now: Instant, by: &NodeId, wanted: &Wanted) {
+        let worker = &wanted.worker;
+        let Some(proxy) = self.proxies.get_mut(worker) else { return };
+        // If the request comes too early, the other node repeats it.
+        if self.moves.start(now, worker) {
+            proxy.start_handover(now, self.owners.as_ref(), &mut self.effects);
+        }
+        proxy.handle_wanted(now, by, wanted, &mut self.effects);
+        self.refresh(worker);
+    }
+
+    /// Handles a handover offer from a worker's current owner.
+    pub fn handle_offer(&mut self, now: Instant, from: NodeId, offer: Offer) {
+        let worker = offer.worker.clone();
+        let Some(proxy) = self.proxies.get_mut(&worker) else {
+            let declined = Declined { worker, fence: offer.fence, number: offer.number };
+            return self.effects.event(ControlEvent::Decline { to: from, declined });
+        };
+        proxy.handle_offer(now, from, offer, self.owners.as_ref(), &mut self.effects);
+        self.refresh(&worker);
+    }
+
+    /// Handles another control node's refusal of a handover offer.
+    pub fn handle_declined(&mut self, now: Instant, by: &NodeId, declined: &Declined) {
+        if let Some(proxy) = self.proxies.get_mut(&declined.worker) {
+            proxy.handle_declined(now, by, declined, &mut self.effects);
+        }
+        self.refresh(&declined.worker);
+    }
+}
+
+// Link-level information about a worker: its wire version and transport acknowledgements.
+impl ShardCore {
+    /// Sets the wire version of the worker on `link`. Until this is called, version 1 is assumed.
+    pub fn handle_wire(&mut self, link: LinkNumber, wire: u16) {
+        if let Some(proxy) = self.proxy_over(link) {
+            proxy.set_wire(wire);
+        }
+    }
+
+    /// Records the number of acknowledgements that the worker's process has sent over `link`. Call this with
+    /// each [`Beat`](crate::wire::Beat) sent, because an idle worker gives no other sign of being alive.
+    pub fn handle_acknowledged(&mut self, now: Instant, link: LinkNumber, count: u64) {
+        if let Some(proxy) = self.proxy_over(link) {
+            proxy.handle_acknowledged(now, count);
+        }
+    }
+
+    fn proxy_over(&mut self, link: LinkNumber) -> Option<&mut Proxy> {
+        let proxy = self.links.get(&link).and_then(|worker| self.proxies.get_mut(worker));
+        proxy.filter(|proxy| proxy.link_id() == Some(link))
+    }
+}
+
+// Trace propagation for a shard's calls and events.
+impl ShardCore {
+    /// Forwards a call like [`handle_call`](Self::handle_call), within a trace. The trace is omitted for a
+    /// worker that does not support tracing.
+    pub fn handle_traced_call(&mut self, now: Instant, worker: &NodeId, call: ProxyCall, trace: TraceParent) {
+        self.effects.trace = Some(trace);
+        self.handle_call(now, worker, call);
+        self.effects.trace = None;
+    }
+
+    /// Unwraps a traced frame and passes it to [`handle_frame`](Self::handle_frame) with its trace.
+    fn handle_traced_frame(&mut self, now: Instant, link: LinkNumber, lane: Lane, frame: &Frame) {
+        let (trace, frame) = match TracedFrame::open(frame) {
+            Ok(TracedFrame { trace, frame }) => (Some(trace), frame),
+            // Substitute an empty event, so that the frame is rejected as malformed.
+            Err(_) => (None, Frame { kind: Kind::Event as u8, body: Bytes::new() }),
+        };
+        self.effects.trace = trace;
+        self.handle_frame(now, link, lane, &frame);
+        self.effects.trace = None;
+    }
+
+    /// Takes the traces of a batch's events, by sequence number. Call this once per batch returned by
+    /// [`poll_event`](Self::poll_event).
+    pub fn take_traces(&mut self, batch: &Handle) -> Vec<(u64, TraceParent)> {
+        let traces = &mut self.effects.traces;
+        let at = traces.iter().position(|(worker, task, _)| *worker == batch.worker && *task == batch.task);
+        at.and_then(|at| traces.remove(at)).map(|(.., traces)| traces).unwrap_or_default()
+    }
 }

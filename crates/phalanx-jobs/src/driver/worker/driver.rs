@@ -19,16 +19,20 @@ use crate::call_map::CallMap;
 use crate::context::{FromUser, RequestContext, RequestShared, ToTask};
 use crate::driver::alarm::Alarm;
 use crate::driver::dial::{OwnerSearch, follow};
+use crate::driver::kept_tasks::collect_kept_tasks;
 use crate::driver::observations::observe;
 use crate::driver::operations::{OperationRequest, operate};
 use crate::driver::shutdown::ShutdownBarrier;
 use crate::driver::streams::{StreamEvent, Streams};
+use crate::driver::task_queries::{PendingQuery, answer};
 use crate::driver::{BURST_MAX, INBOX_MAX, builtin_classes, now};
 use crate::observer::Observer;
 use crate::outcome::{Cap, Outcome, Reason};
 use crate::registry::JobHandlers;
 use crate::session::LinkNumber;
 use crate::spans::Tracer;
+use crate::task_queries::TaskQuestion;
+use crate::tasks::TaskStart;
 use crate::wire::CallId;
 use crate::worker::{WorkerCore, WorkerEvent};
 
@@ -377,5 +381,53 @@ impl Driver {
         let class_index = (!is_builtin).then(|| self.counters.class_index(class));
         self.requests.insert(call, Request { life, class_index, since: self.read_at });
         if is_builtin { self.spawn.spawn(work) } else { self.spawn.spawn_user(work) }
+    }
+}
+
+// The part of the worker's driver that hands new and kept tasks to their handlers, together with their stop
+// grace.
+impl Driver {
+    /// Resumes the tasks that survived earlier boots. Runs before any call is served, so callers always find
+    /// them.
+    pub(super) async fn resume_kept_tasks(&mut self) {
+        let kept = collect_kept_tasks(&self.jobs, self.spawn.as_ref()).await;
+        self.tasks.keep_only(kept.iter().map(|kept| kept.id.clone()).collect()).await;
+        for kept in kept {
+            let (task, class) = (kept.id, kept.class.name.clone());
+            let start = TaskStart {
+                class: kept.class,
+                instance: kept.instance.clone(),
+                on_disconnect: kept.on_disconnect,
+                waits: false,
+            };
+            if self.core.handle_kept(now(), task.clone(), start) {
+                tracing::info!(worker = %self.boot.node, %task, %class, "resuming a task kept from an earlier boot");
+                self.run_task(&class, NewTask { task, instance: kept.instance, body: kept.body, kept: true });
+            } else {
+                tracing::error!(worker = %self.boot.node, %task, %class, "cannot resume a kept task: it was reported twice or exceeds the task limit");
+            }
+        }
+    }
+
+    pub(super) fn run_task(&mut self, class: &str, new: NewTask) {
+        let Some((_, job)) = self.jobs.class(class) else { return };
+        let task = new.task.clone();
+        let on_disconnect = self.core.on_disconnect(&task).unwrap_or_default();
+        let scope = self.tasks.spans.begin(&mut self.core, &task.0, "start", Some(class));
+        self.tasks.begin(job, on_disconnect, scope, new);
+        // The grace may have arrived while the task waited for an earlier attempt to end.
+        self.tasks.set_stop_grace(&task, self.core.stop_grace(&task));
+    }
+
+    /// Answers a query about tasks, and passes a new stop grace on to the task's handler.
+    pub(super) fn answer_query(&mut self, query: PendingQuery) {
+        let changed = match &query {
+            PendingQuery::Task(TaskQuestion::SetStopGrace { task, .. }, _) => Some(task.clone()),
+            _ => None,
+        };
+        answer(&mut self.core, query);
+        if let Some(task) = changed {
+            self.tasks.set_stop_grace(&task, self.core.stop_grace(&task));
+        }
     }
 }

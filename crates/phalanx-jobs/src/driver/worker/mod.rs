@@ -5,7 +5,6 @@ mod counters;
 mod driver;
 mod pinned_inputs;
 mod spans;
-mod task_starts;
 mod tasks;
 
 use std::sync::Arc;

@@ -9,10 +9,8 @@
 mod backup;
 mod claims;
 mod inbound;
-mod mirror;
 mod outbound;
 mod pages;
-mod restore;
 mod transfer;
 mod wire;
 

@@ -13,9 +13,7 @@
 //! `relief` monitors the breaks, `framework_task` defers the framework's wake-ups during them, and `idle`
 //! decides when the thread sleeps.
 
-mod framework_task;
 mod idle;
-mod relief;
 mod spin;
 #[cfg(test)]
 mod tests;
@@ -25,9 +23,10 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::{Poll, Waker};
+use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
@@ -37,10 +36,8 @@ use phalanx_base::{Threads, Work};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::time::Instant;
 
+use self::idle::IdleState;
 use super::user_threads::UserThreads;
-use framework_task::FrameworkTask;
-use idle::IdleState;
-use relief::start_watcher;
 
 /// The maximum number of work items queued for the next break: what one turn of the framework produces. The
 /// excess goes to the user threads.
@@ -372,5 +369,142 @@ fn run(shared: &Arc<Shared>, mut runtime: Arc<Runtime>) {
         }
         let Some(present) = left.upgrade() else { return };
         runtime = present;
+    }
+}
+
+// Wraps framework tasks so that wake-ups from application code during a break are deferred until the break
+// ends.
+
+/// A framework task on the node thread, polled with a waker that defers wake-ups during breaks.
+struct FrameworkTask {
+    shared: Arc<Shared>,
+    work: Work,
+    /// The runtime's waker, and the deferring waker that wraps it.
+    waker: Option<(Waker, Waker)>,
+}
+
+impl Future for FrameworkTask {
+    type Output = ();
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
+        let Self { shared, work, waker } = self.get_mut();
+        shared.idle.note_turn();
+        let (_, own) = match waker {
+            Some(known) if known.0.will_wake(cx.waker()) => known,
+            _ => {
+                let inner = cx.waker().clone();
+                let own = Arc::new(DeferringWaker { shared: shared.clone(), inner: inner.clone() });
+                waker.insert((inner, own.into()))
+            }
+        };
+        work.as_mut().poll(&mut Context::from_waker(own))
+    }
+}
+
+/// Wakes a framework task. During a break, the wake-up is deferred until the break ends.
+struct DeferringWaker {
+    shared: Arc<Shared>,
+    inner: Waker,
+}
+
+impl Wake for DeferringWaker {
+    fn wake(self: Arc<Self>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
+        if !self.shared.wake_later(&self.inner) {
+            self.inner.wake_by_ref();
+        }
+    }
+}
+
+impl Shared {
+    /// Defers a wake-up until the current break ends, because waking costs only a queue push inside the
+    /// runtime, but a system call outside it. Returns `false` if the caller must wake the task at once.
+    fn wake_later(self: &Arc<Self>, waker: &Waker) -> bool {
+        let context = CONTEXT.get();
+        if context.break_number == 0 || context.node != self.address() {
+            return false;
+        }
+        let mut waiting = self.waiting();
+        // Check under the lock. A relief thread drains the list after it takes over, so no wake-up is lost.
+        let is_deferred = self.is_in_break(context);
+        if is_deferred {
+            waiting.woken.push(waker.clone());
+        }
+        is_deferred
+    }
+}
+
+// Monitors the node thread's breaks, and takes over from a thread that does not return from one.
+
+/// How often the watcher checks the node thread. A thread that is in the same break at two consecutive checks
+/// is relieved.
+const CHECK_INTERVAL: Duration = Duration::from_millis(5);
+
+/// The number of checks without a break after which the watcher parks until the next break.
+const IDLE_CHECKS_MAX: u32 = 200;
+
+impl Shared {
+    fn wake_watcher(&self) {
+        self.is_watched.store(true, Ordering::Release);
+        if let Some(watcher) = &*self.watcher.lock().unwrap_or_else(PoisonError::into_inner) {
+            watcher.unpark();
+        }
+    }
+
+    /// Takes over from the thread that is in break `number`. Returns `false` if that break has already ended.
+    fn relieve(&self, number: u64) -> bool {
+        number % 2 == 1
+            && self.breaks.compare_exchange(number, number + 1, Ordering::AcqRel, Ordering::Acquire).is_ok()
+    }
+}
+
+/// Starts a thread that monitors the node thread's breaks.
+fn start_watcher(shared: &Arc<Shared>, runtime: &Arc<Runtime>) -> io::Result<()> {
+    let (shared, runtime) = (shared.clone(), runtime.clone());
+    let watched = shared.clone();
+    let started =
+        thread::Builder::new().name("phalanx-relief".into()).spawn(move || watch(&shared, &runtime))?;
+    *watched.watcher.lock().unwrap_or_else(PoisonError::into_inner) = Some(started.thread().clone());
+    Ok(())
+}
+
+/// Monitors breaks, and becomes the node thread if the current one does not return from its break.
+fn watch(shared: &Arc<Shared>, runtime: &Arc<Runtime>) {
+    let (mut seen, mut idle_checks) = (0, 0);
+    while !shared.is_stopped.load(Ordering::Acquire) {
+        thread::park_timeout(CHECK_INTERVAL);
+        let number = shared.breaks.load(Ordering::Acquire);
+        if number != seen {
+            (seen, idle_checks) = (number, 0);
+        } else if number % 2 == 1 {
+            // Take over only once a new watcher runs, or no thread could relieve this one. Otherwise keep
+            // watching and retry.
+            if start_watcher(shared, runtime).is_ok() {
+                if shared.relieve(number) {
+                    tracing::debug!("a handler is blocking the node thread; a relief thread takes over");
+                    shared.reliefs.fetch_add(1, Ordering::Relaxed);
+                    shared.adapt_offloading(true);
+                    run(shared, runtime.clone());
+                }
+                return;
+            }
+        } else if idle_checks < IDLE_CHECKS_MAX {
+            idle_checks += 1;
+        } else {
+            shared.is_watched.store(false, Ordering::SeqCst);
+            // A break that began just now may still have seen `is_watched` set, so check `breaks` too. See
+            // `take_break`.
+            while shared.breaks.load(Ordering::SeqCst) == seen
+                && !shared.is_watched.load(Ordering::SeqCst)
+                && !shared.is_stopped.load(Ordering::Acquire)
+            {
+                thread::park();
+            }
+            shared.is_watched.store(true, Ordering::Release);
+            idle_checks = 0;
+        }
     }
 }

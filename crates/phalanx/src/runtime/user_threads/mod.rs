@@ -13,22 +13,20 @@
 //!
 //! A `pool` is one runtime, a `runner` starts queued tasks, and the `watchdog` detects unresponsive threads.
 
-mod pool;
-mod runner;
 #[cfg(test)]
 mod tests;
-mod watchdog;
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::future::poll_fn;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
+use futures_util::FutureExt;
 use phalanx_base::{Threads, Work};
-use tokio::runtime::{Builder, Handle};
-
-use pool::{PollCounters, Pool, add};
-use runner::Runner;
-use watchdog::watch;
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::task::yield_now;
+use tokio::time::sleep;
 
 /// The maximum length of the task queue: several times the number of calls and tasks that a worker accepts at
 /// once. Further tasks are spawned directly on the active pool.
@@ -199,6 +197,217 @@ impl Shared {
             queue.runners = 0;
             queue.epoch += 1;
             self.add_runner(&mut queue);
+        }
+    }
+}
+
+// Detects unresponsive user threads, switches to spare threads, and warns if handlers are the cause.
+
+/// How long queued tasks may wait before the threads count as blocked, and how often that is checked. It is
+/// barely noticeable to a person, yet much longer than a busy thread needs to reach its next task.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The number of consecutive checks for which every thread must be inside the same poll of user code before a
+/// warning is logged. On an overloaded machine, even a quick handler can be preempted for a while.
+const BLOCKED_CHECKS: u32 = 5;
+
+/// Detects when handlers block all threads of the primary pool, once per occurrence.
+#[derive(Default)]
+struct BlockDetector {
+    /// The number of completed polls at the last check, if every thread was inside a poll.
+    completed_polls: Option<u64>,
+    checks: u32,
+}
+
+impl BlockDetector {
+    /// Records one check. Returns whether to log the warning now.
+    fn check(&mut self, completed_polls: Option<u64>) -> bool {
+        let is_unchanged = completed_polls.is_some() && completed_polls == self.completed_polls;
+        self.completed_polls = completed_polls;
+        self.checks = if is_unchanged { self.checks.saturating_add(1) } else { 0 };
+        self.checks == BLOCKED_CHECKS
+    }
+}
+
+/// Monitors the threads while tasks are queued or a spare thread is active.
+async fn watch(shared: Arc<Shared>) {
+    let sample = |shared: &Shared| {
+        let queue = shared.queue();
+        (!queue.waiting.is_empty(), queue.active_index, queue.started)
+    };
+    let mut detector = BlockDetector::default();
+    loop {
+        let (.., started) = sample(&shared);
+        sleep(CHECK_INTERVAL).await;
+        let (has_queued, active, started_now) = sample(&shared);
+        if detector.check(shared.pools().first().and_then(Pool::polls_if_all_busy)) {
+            tracing::warn!("handlers are blocking all user threads; wrap blocking code in `cx.blocking`");
+        }
+        if has_queued && started_now == started {
+            if let Some(pool) = shared.pools().get(active) {
+                pool.probe();
+            }
+            shared.select_pool();
+        } else if active > 0 {
+            shared.select_pool();
+        } else if !has_queued {
+            shared.is_watched.store(false, Ordering::Release);
+            // A task queued just before the flag was cleared did not start a new watchdog.
+            if shared.queue().waiting.is_empty() || shared.is_watched.swap(true, Ordering::AcqRel) {
+                return;
+            }
+        }
+    }
+}
+
+// A runtime for user code, with counters of its polls.
+
+/// The maximum number of spare threads. Code that blocks more threads than this delays other code.
+const SPARES_MAX: usize = 32;
+
+struct Pool {
+    runtime: Runtime,
+    /// Whether the pool has run its latest probe task.
+    is_responsive: Arc<AtomicBool>,
+    polls: Arc<PollCounters>,
+}
+
+/// Counts the polls of user code on a pool's threads.
+#[derive(Default)]
+struct PollCounters {
+    in_flight: AtomicUsize,
+    ended: AtomicU64,
+}
+
+/// A guard that counts a poll as in flight until it is dropped.
+struct PollGuard<'a>(&'a PollCounters);
+
+impl PollCounters {
+    fn begin(&self) -> PollGuard<'_> {
+        self.in_flight.fetch_add(1, Ordering::Relaxed);
+        PollGuard(self)
+    }
+
+    /// Runs a task to completion, counting its polls.
+    async fn run(self: Arc<Self>, mut work: Work) {
+        poll_fn(|cx| {
+            let _guard = self.begin();
+            work.as_mut().poll(cx)
+        })
+        .await;
+    }
+
+    /// Returns the number of completed polls if every thread is currently inside a poll.
+    fn polls_if_all_busy(&self, threads: usize) -> Option<u64> {
+        let ended = self.ended.load(Ordering::Acquire);
+        (self.in_flight.load(Ordering::Acquire) >= threads).then_some(ended)
+    }
+}
+
+impl Drop for PollGuard<'_> {
+    fn drop(&mut self) {
+        self.0.in_flight.fetch_sub(1, Ordering::Release);
+        self.0.ended.fetch_add(1, Ordering::Release);
+    }
+}
+
+impl Pool {
+    fn new(builder: &mut Builder) -> std::io::Result<Self> {
+        let runtime = builder.thread_name("phalanx-user").enable_all().build()?;
+        Ok(Self { runtime, is_responsive: Arc::new(AtomicBool::new(true)), polls: Arc::default() })
+    }
+
+    /// Calls [`PollCounters::polls_if_all_busy`] with this pool's thread count.
+    fn polls_if_all_busy(&self) -> Option<u64> {
+        self.polls.polls_if_all_busy(self.runtime.metrics().num_workers())
+    }
+
+    fn probe(&self) {
+        self.is_responsive.store(false, Ordering::Relaxed);
+        let is_responsive = self.is_responsive.clone();
+        self.runtime.spawn(async move { is_responsive.store(true, Ordering::Relaxed) });
+    }
+
+    fn is_responsive(&self) -> bool {
+        self.is_responsive.load(Ordering::Relaxed)
+    }
+}
+
+/// Adds a spare pool and returns its index. Returns `None` if the limit is reached or its thread cannot be
+/// started.
+fn add(pools: &mut Vec<Pool>) -> Option<usize> {
+    // An empty list means that the threads have been shut down.
+    if pools.is_empty() || pools.len() > SPARES_MAX {
+        return None;
+    }
+    let spare = Pool::new(Builder::new_multi_thread().worker_threads(1)).ok()?;
+    pools.push(spare);
+    tracing::debug!(
+        spares = pools.len() - 1,
+        "the user threads are unresponsive; switching to a spare thread"
+    );
+    Some(pools.len() - 1)
+}
+
+// Polls queued user tasks once, and spawns those that are still pending.
+
+/// The number of tasks that a runner starts before it yields to the other tasks on its thread.
+const BURST_MAX: usize = 32;
+
+/// A tokio task that takes user tasks from the queue and starts them.
+struct Runner {
+    shared: Arc<Shared>,
+    polls: Arc<PollCounters>,
+    epoch: u64,
+    is_counted: bool,
+}
+
+impl Runner {
+    async fn run(mut self) {
+        loop {
+            for _ in 0..BURST_MAX {
+                let Some(mut work) = self.next() else { return };
+                let guard = self.polls.begin();
+                let has_ended = (&mut work).now_or_never().is_some();
+                drop(guard);
+                if !has_ended {
+                    // The spawned task is polled again, which registers its real waker.
+                    tokio::spawn(self.polls.clone().run(work));
+                }
+            }
+            yield_now().await;
+        }
+    }
+
+    /// Takes the next queued task, or returns `None` to end the runner. If more tasks are queued, spawns
+    /// another runner first, because this one may block.
+    fn next(&mut self) -> Option<Work> {
+        let shared = self.shared.clone();
+        let mut queue = shared.queue();
+        let Some(work) = queue.waiting.pop_front() else {
+            self.uncount(&mut queue);
+            return None;
+        };
+        queue.started += 1;
+        shared.add_runner(&mut queue);
+        Some(work)
+    }
+
+    fn uncount(&mut self, queue: &mut Queue) {
+        if std::mem::take(&mut self.is_counted) && queue.epoch == self.epoch {
+            queue.runners -= 1;
+        }
+    }
+}
+
+impl Drop for Runner {
+    fn drop(&mut self) {
+        // A runner that ended by panicking must be replaced.
+        if self.is_counted {
+            let shared = self.shared.clone();
+            let mut queue = shared.queue();
+            self.uncount(&mut queue);
+            shared.add_runner(&mut queue);
         }
     }
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::watchdog::{BlockDetector, CHECK_INTERVAL};
 use super::*;
+use super::{BlockDetector, CHECK_INTERVAL};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 

@@ -8,7 +8,6 @@
 
 mod client;
 mod host;
-mod input;
 mod publishes;
 mod service;
 mod sessions;
@@ -24,8 +23,8 @@ use phalanx_topics::{Filter, Message, Qos, SubscriberId};
 use tokio::sync::{Semaphore, SetOnce, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use self::input::Input;
 use self::publishes::PendingPublish;
+use self::service::Input;
 use self::service::Service;
 use super::error::{TopicPublishError, TopicSubscribeError};
 use super::inbox::Stopped;

@@ -8,18 +8,17 @@ use std::time::{Duration, Instant};
 use phalanx_base::Spawn;
 use phalanx_jobs::wire::{TopicsPiece, TopicsSays};
 use phalanx_mqtt::{ClientEvent, GivenUp, WorkerClient};
-use phalanx_topics::{Filter, SubscriberId};
+use phalanx_topics::{Filter, Message, SubscriberId};
 use tokio::sync::{mpsc, oneshot};
 
-use super::client::{Client, RECONNECT_DELAY, Stage, Subscriber};
+use super::client::{Client, RECONNECT_DELAY, Stage, SubscribeReply, Subscriber};
 use super::host::{Host, HostEvent};
-use super::input::Input;
-use super::publishes::Publishes;
+use super::publishes::{PendingPublish, Publishes};
 use super::stream::HostStream;
 use super::{HOST_TIMEOUT, WorkerContext};
 use crate::runtime::timer::Alarm;
 use crate::topics::error::TopicSubscribeError;
-use crate::topics::queue::QueuedMessage;
+use crate::topics::queue::{Queue, QueuedMessage};
 
 /// The maximum number of application requests handled before the control node's stream is polled again.
 const BURST_MAX: usize = 32;
@@ -392,4 +391,21 @@ impl Service {
             self.wake(number);
         }
     }
+}
+
+// The requests that applications on a worker send to its topics service.
+
+pub(super) enum Input {
+    Subscribe {
+        id: SubscriberId,
+        filter: Filter,
+        queue: Arc<Queue>,
+        done: SubscribeReply,
+    },
+    /// A subscriber has emptied its queue.
+    CatchUp(SubscriberId),
+    Unsubscribe(SubscriberId),
+    Publish(Message, PendingPublish),
+    /// Stops the service, and makes the control node discard the worker's sessions.
+    End(oneshot::Sender<()>),
 }

@@ -1,39 +1,38 @@
 //! Drives the job supervisor for this control node's share of the jobs. Feeds the core with job metadata and
 //! the state of the workers. `actions` runs what the core decides.
 
-mod actions;
-mod followers;
-mod locality;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{AbortHandle, BoxFuture, abortable};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use phalanx_base::{Boot, Generation, NodeId};
 use phalanx_jobs::wire::TaskId;
 use phalanx_jobs::{ControlService, Nodes};
 use phalanx_membership::ClusterView;
-use phalanx_supervision::{End, InstanceName, JobError, JobName, Listing, Supervisor, Tag};
+use phalanx_metadata::Key;
+use phalanx_supervision::{
+    Action, End, HealthQuestion, InstanceName, InstanceRecord, InstanceState, JobError, JobEvent, JobName,
+    JobRecord, JobSpec, Listing, Supervisor, Tag,
+};
 use tokio::sync::{mpsc, watch};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::SupervisorContext;
 use super::records::{self, Snapshot, StoredJob};
-use super::task_calls::{self, NotStarted};
+use super::task_calls::{self, NotStarted, Start};
 use super::workers::Workers;
 use crate::data::{DataSets, ObjectLocation};
 use crate::event::event_log::EventLog;
+use crate::event::events::ClusterEvent;
 use crate::runtime::timer::until;
 use crate::shared::certificates::CertificateRegistry;
 use crate::shared::cluster::Ownership;
 use crate::shared::labels::with_assigned_labels;
 use crate::shared::metadata::MetadataHandle;
 use crate::shared::sync_state::SyncState;
-use followers::{CancelOnDrop, Follower};
-use locality::Objects;
 
 /// The interval between listings of the cluster's workers while there are jobs to supervise: one second in a
 /// small cluster, and two with 10,000 workers. At that size, listing is most of the cost of supervision.
@@ -381,4 +380,233 @@ fn ring_key(job: &JobName) -> NodeId {
 
 fn now() -> std::time::Instant {
     Instant::now().into_std()
+}
+
+// Tracks which workers hold the objects that jobs must run next to, for scheduling.
+
+/// How often an object is located while no instance is pending. The location is still needed to move
+/// instances off a drained worker.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The objects that this node's jobs require, each with the time and result of its last lookup.
+#[derive(Default)]
+struct Objects(BTreeMap<String, (Instant, ObjectLocation)>);
+
+impl SupervisorDriver {
+    /// Returns the objects that are due for a lookup, and drops those that no job requires any more.
+    fn objects_to_find(&mut self) -> BTreeSet<String> {
+        let now = Instant::now();
+        let (mut all, mut wanted) = (BTreeSet::new(), BTreeSet::new());
+        for job in self.assigned.iter().filter_map(|name| self.core.job(name)) {
+            let Some(object) = job.spec().requirements.object() else { continue };
+            let is_known = self.objects.0.get(object).is_some_and(|(at, _)| now < *at + REFRESH_INTERVAL);
+            if !is_known || job.records().any(|record| record.state == InstanceState::Pending) {
+                wanted.insert(object.to_owned());
+            }
+            all.insert(object.to_owned());
+        }
+        self.objects.0.retain(|object, _| all.contains(object));
+        wanted
+    }
+
+    /// Caches the locations in `found`, and labels each worker with the objects that it holds.
+    fn labelled(&mut self, mut nodes: Nodes, found: Vec<ObjectLocation>) -> Nodes {
+        let now = Instant::now();
+        self.objects.0.extend(found.into_iter().map(|near| (near.object().to_owned(), (now, near))));
+        self.objects.0.values().for_each(|(_, near)| near.label(&mut nodes.nodes));
+        nodes
+    }
+}
+
+// Follows each running task to its end, and keeps its worker informed of the job's stop grace.
+
+/// Cancels one of the supervisor's operations when dropped.
+struct CancelOnDrop(AbortHandle);
+
+impl Drop for CancelOnDrop {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+/// The operations in flight for one running task. Dropping this cancels them.
+struct Follower {
+    task: TaskId,
+    generation: Generation,
+    _outcome: CancelOnDrop,
+    /// The stop grace that was sent last, and the operation that sends it.
+    grace: (Duration, CancelOnDrop),
+}
+
+impl SupervisorDriver {
+    fn start_cancellable(&self, work: impl Future<Output = Completion> + Send + 'static) -> CancelOnDrop {
+        let (work, abort) = abortable(work);
+        self.work.push(Box::pin(work.map(|done| done.unwrap_or(Completion::Nothing))));
+        CancelOnDrop(abort)
+    }
+
+    /// Follows a task. It replaces the follower of another task with this tag, such as one from an earlier boot of the worker.
+    fn follow(&mut self, tag: Tag, node: NodeId, generation: Generation, task: TaskId) {
+        let key = (tag.clone(), node.clone());
+        let is_followed =
+            self.followed.get(&key).is_some_and(|own| (&own.task, own.generation) == (&task, generation));
+        let Some(grace) = self.stop_grace(&tag).filter(|_| !is_followed) else { return };
+        let grace = self.send_stop_grace(&node, &task, grace);
+        let outcome = task_calls::follow(self.service.worker(node.clone()), task.clone(), generation);
+        let _outcome = self.start_cancellable(outcome.map(|end| Completion::Ended(tag, node, end)));
+        self.followed.insert(key, Follower { task, generation, _outcome, grace });
+    }
+
+    /// Sends the stop grace again for the tasks of each job where it has changed.
+    fn send_stop_graces(&mut self) {
+        let mut followed = std::mem::take(&mut self.followed);
+        for ((tag, node), follower) in &mut followed {
+            if let Some(grace) = self.stop_grace(tag).filter(|grace| *grace != follower.grace.0) {
+                follower.grace = self.send_stop_grace(node, &follower.task, grace);
+            }
+        }
+        self.followed = followed;
+    }
+
+    /// Returns `None` if the job is not supervised here.
+    fn stop_grace(&self, tag: &Tag) -> Option<Duration> {
+        self.core.job(&tag.job).map(|job| job.spec().stop_grace)
+    }
+
+    fn send_stop_grace(&self, node: &NodeId, task: &TaskId, grace: Duration) -> (Duration, CancelOnDrop) {
+        let sending = task_calls::send_stop_grace(self.service.worker(node.clone()), task.clone(), grace);
+        (grace, self.start_cancellable(sending.map(|()| Completion::Nothing)))
+    }
+}
+
+// Runs the actions of the supervisor core: starts and stops tasks, records the state of instances, and emits
+// job events.
+
+/// The delay before a failed metadata write is retried.
+const WRITE_RETRY: Duration = Duration::from_secs(2);
+
+impl SupervisorDriver {
+    /// Starts all actions that the core has queued, and emits its events.
+    fn act(&mut self) {
+        while let Some(action) = self.core.poll_action() {
+            match action {
+                Action::Record(record) => self.record(*record),
+                Action::Forget(record) => {
+                    let key = records::instance_key(&record.job, &record.instance);
+                    self.remove(key);
+                }
+                Action::Start { tag, node, generation, class, body, stop_after } => {
+                    let worker = self.service.worker(node.clone());
+                    let object = self.core.job(&tag.job).and_then(|job| job.spec().requirements.object());
+                    let (object, data) = (object.map(str::to_owned), self.data.clone());
+                    self.work.push(Box::pin(async move {
+                        let near = match object {
+                            Some(object) => Some(ObjectLocation::locate(&data, &object).await),
+                            None => None,
+                        };
+                        let start = Start { tag: tag.clone(), generation, class, body, stop_after, near };
+                        let answer = task_calls::start(worker, start).await;
+                        Completion::Started(tag, node, generation, answer)
+                    }));
+                }
+                Action::Stop { tag: _, node, task, grace } => {
+                    let Some(task) = task_calls::task_of(&task) else { continue };
+                    let worker = self.service.worker(node);
+                    self.work.push(Box::pin(async move {
+                        // The core repeats the stop if it has no effect.
+                        if let Err(error) = worker.stop_task(&task, grace).await {
+                            tracing::debug!(%task, %error, "cannot send a stop request for a task");
+                        }
+                        Completion::Nothing
+                    }));
+                }
+                Action::List { node, listing, known } => {
+                    let unanswered = self.core.unanswered_starts(&node);
+                    let work = task_calls::list(self.service.worker(node.clone()), known, unanswered);
+                    self.work.push(Box::pin(async move { Completion::Listed(node, listing, work.await) }));
+                }
+            }
+        }
+        while let Some(record) = self.core.poll_job_record() {
+            self.store_job_record(&record);
+        }
+        while let Some(HealthQuestion { tag, node, task, .. }) = self.core.poll_health() {
+            let worker = self.service.worker(node.clone());
+            self.work.push(Box::pin(async move {
+                Completion::Health(tag, node, task_calls::health(worker, &task).await)
+            }));
+        }
+        self.emit_events();
+    }
+
+    /// Emits the core's events. Call this after each input, so that the end of a task cancels that task's
+    /// follower and not its successor's.
+    fn emit_events(&mut self) {
+        while let Some(event) = self.core.poll_event() {
+            tracing::debug!(?event, "job event");
+            match &event {
+                JobEvent::JobRemoved { job } => {
+                    self.remove(records::job_record_key(job));
+                    self.remove(records::job_key(job));
+                }
+                // If the worker returns with the task, a listing finds it again.
+                JobEvent::InstanceChanged { tag, to, node: Some(node), .. } if to.is_terminal() => {
+                    self.followed.remove(&(tag.clone(), node.clone()));
+                }
+                _ => {}
+            }
+            self.log.push(ClusterEvent::Job(event));
+        }
+    }
+
+    /// Writes the rebased spec of a job that an operator changed from an outdated version. The write triggers
+    /// another read.
+    fn write_job(&self, spec: JobSpec) -> BoxFuture<'static, Completion> {
+        let metadata = self.metadata.clone();
+        Box::pin(async move {
+            let (key, name) = (records::job_key(&spec.name), spec.name.clone());
+            if let Err(error) = metadata.set(key, StoredJob::Job(spec).encode()).await {
+                tracing::warn!(job = %name, %error, "cannot store a change to a job, so it will not take effect; apply it again");
+            }
+            Completion::Nothing
+        })
+    }
+
+    /// Writes an instance record, and retries until that succeeds. The instance's next step waits for it.
+    fn record(&mut self, record: InstanceRecord) {
+        let metadata = self.metadata.clone();
+        self.work.push(Box::pin(async move {
+            let InstanceRecord { job, instance, revision, .. } = record.clone();
+            let (key, value) = (records::instance_key(&job, &instance), records::encode(&record));
+            while let Err(error) = metadata.set(key.clone(), value.clone()).await {
+                tracing::warn!(%job, %error, "cannot store the record of a job's instance; retrying");
+                sleep(WRITE_RETRY).await;
+            }
+            Completion::Recorded(job, instance, revision)
+        }));
+    }
+
+    /// Stores a job record, and retries if that fails. A newer record of the job cancels the retries.
+    fn store_job_record(&mut self, record: &JobRecord) {
+        let (metadata, job) = (self.metadata.clone(), record.job().clone());
+        let (key, value) = (records::job_record_key(&job), records::encode_job_record(record));
+        let write = self.start_cancellable(async move {
+            while let Err(error) = metadata.set(key.clone(), value.clone()).await {
+                tracing::warn!(%job, %error, "cannot store the state of a job's update; retrying");
+                sleep(WRITE_RETRY).await;
+            }
+            Completion::Nothing
+        });
+        self.job_record_writes.insert(record.job().clone(), write);
+    }
+
+    fn remove(&mut self, key: Key) {
+        let metadata = self.metadata.clone();
+        self.work.push(Box::pin(async move {
+            if let Err(error) = metadata.remove(key).await {
+                tracing::warn!(%error, "cannot delete an obsolete job record");
+            }
+            Completion::Nothing
+        }));
+    }
 }

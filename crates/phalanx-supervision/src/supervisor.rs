@@ -1,28 +1,25 @@
 //! The supervisor core: records inputs, and reconciles the jobs that they affect.
 
-mod health;
-mod starts;
-mod workers;
-
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
-use phalanx_base::{Generation, NodeId};
+use phalanx_base::{Generation, NodeId, NodeStatus};
 
 use crate::action::Action;
-use crate::end::End;
+use crate::end::{End, StartFailure, StartFailureKind};
 use crate::event::{Events, JobEvent};
-use crate::health::HealthQueries;
+use crate::health::{HealthQueries, HealthQuestion};
 use crate::instance::Context;
 use crate::job::Job;
 use crate::job_record::JobRecord;
 use crate::job_view::JobView;
 use crate::name::{InstanceName, JobName, Tag};
-use crate::node::Found;
-use crate::nodes::Nodes;
+use crate::node::{Found, Listing, NodeReport};
+use crate::nodes::{Change, Nodes};
 use crate::reconcile::{INSTANCES_MAX, Pass, reconcile};
-use crate::record::InstanceRecord;
+use crate::record::{InstanceRecord, TaskName};
 use crate::spec::{JobSpec, SpecError};
+use crate::state::InstanceState;
 
 /// The maximum number of jobs that one control node supervises.
 pub const JOBS_MAX: usize = 1_024;
@@ -386,5 +383,253 @@ fn action_job(action: &Action) -> Option<&JobName> {
         Action::Record(record) | Action::Forget(record) => Some(&record.job),
         Action::Start { tag, .. } | Action::Stop { tag, .. } => Some(&tag.job),
         Action::List { .. } => None,
+    }
+}
+
+// The supervisor's interface for task health queries.
+impl Supervisor {
+    /// Returns the next health query for the driver to send. Only jobs with [health
+    /// checks](phalanx_placement::Requirements::checked) produce queries. Call this after
+    /// [`poll_action`](Self::poll_action), until it returns `None`.
+    pub fn poll_health(&mut self) -> Option<HealthQuestion> {
+        self.health_queries.poll()
+    }
+
+    /// Reports the response to a health query, exactly once per query. `is_healthy` is the result of the
+    /// task's last check, or `None` if no check has run or the worker was unreachable.
+    pub fn handle_health(&mut self, now: Instant, tag: &Tag, node: &NodeId, is_healthy: Option<bool>) {
+        self.health_queries.record_response();
+        self.with_job(now, &tag.job, |job, _, _| {
+            let instance = job.instances.get_mut(&tag.instance).filter(|instance| {
+                let is_same = instance.record.attempt == tag.attempt && instance.node() == Some(node);
+                is_same && instance.state() == InstanceState::Running
+            });
+            if let Some(instance) = instance {
+                instance.health.record(now, is_healthy == Some(true));
+            }
+        });
+    }
+}
+
+// Handles workers' responses to start requests, and withholds queued starts when replacement is no longer
+// allowed.
+
+/// The minimum backoff of an instance that a full worker refused.
+const FULL_WORKER_BACKOFF: Duration = Duration::from_secs(1);
+
+impl Supervisor {
+    /// Reports a worker's response to a start request: its name for the task, a refusal, or an unknown
+    /// outcome.
+    ///
+    /// The response may be late: another control node may have supervised the job in the meantime, and
+    /// started the same attempt on another worker.
+    pub fn handle_start_answered(
+        &mut self,
+        now: Instant,
+        tag: &Tag,
+        node: &NodeId,
+        answer: Result<TaskName, StartFailure>,
+    ) {
+        let answer = answer.and_then(|task| {
+            let is_short = task.0.len() <= InstanceRecord::TASK_NAME_BYTES_MAX;
+            let reason = "the task name is too long to store".to_owned();
+            if is_short { Ok(task) } else { Err(StartFailure { kind: StartFailureKind::InDoubt, reason }) }
+        });
+        self.with_job(now, &tag.job, |job, nodes, context| {
+            job.handle_started(tag, node, answer, nodes, context);
+        });
+    }
+
+    /// Like [`handle_start_answered`](Self::handle_start_answered), but assumes that the response came from
+    /// the worker in the attempt's record.
+    #[deprecated(since = "0.1.11", note = "use `handle_start_answered`, which takes the responding worker")]
+    pub fn handle_started(&mut self, now: Instant, tag: &Tag, answer: Result<TaskName, StartFailure>) {
+        let instance = self.jobs.get(&tag.job).and_then(|job| job.instances.get(&tag.instance));
+        let node = instance.and_then(|instance| instance.record.node_of(tag.attempt)).cloned();
+        if let Some(node) = node {
+            self.handle_start_answered(now, tag, &node, answer);
+        }
+    }
+
+    /// Reports that a worker refused to start this task because it is full. Call it before
+    /// [`handle_start_answered`](Self::handle_start_answered). Other instances and jobs then avoid the worker
+    /// until it has fewer tasks.
+    ///
+    /// A late refusal does not affect the worker that the task has since been placed on.
+    pub fn handle_full_worker(&mut self, now: Instant, tag: &Tag, node: &NodeId) {
+        self.now = now;
+        let Some(job) = self.jobs.get_mut(&tag.job) else { return };
+        self.nodes.refuse(now, node, &job.spec.class);
+        let instance = job.instances.get_mut(&tag.instance).filter(|one| one.record.attempt == tag.attempt);
+        if let Some(instance) = instance.filter(|one| one.node() == Some(node)) {
+            instance.capacity_retry_from = Some(now + FULL_WORKER_BACKOFF);
+        }
+    }
+
+    /// Like [`handle_full_worker`](Self::handle_full_worker), but assumes that the refusal came from the
+    /// worker in the attempt's record.
+    #[deprecated(since = "0.1.12", note = "use `handle_full_worker`, which takes the refusing worker")]
+    pub fn handle_full(&mut self, now: Instant, tag: &Tag) {
+        let instance = self.jobs.get(&tag.job).and_then(|job| job.instances.get(&tag.instance));
+        let current = instance.filter(|one| one.record.attempt == tag.attempt);
+        if let Some(node) = current.and_then(|one| one.node()).cloned() {
+            self.handle_full_worker(now, tag, &node);
+        }
+    }
+
+    /// Withdraws a queued start of a replacement attempt if replacement is no longer allowed. Returns whether
+    /// it did.
+    fn withhold_start(&mut self, action: &Action) -> bool {
+        let Action::Start { tag, .. } = action else { return false };
+        let job = self.jobs.get_mut(&tag.job).filter(|_| !self.may_replace);
+        let Some(instance) = job.and_then(|job| job.instances.get_mut(&tag.instance)) else { return false };
+        let withhold_start = instance.record.attempt == tag.attempt && instance.record.replaces_lost;
+        if withhold_start {
+            (instance.is_start_sent, instance.start_sent_at) = (false, None);
+            self.dirty.insert(tag.job.clone());
+        }
+        withhold_start
+    }
+}
+
+// The supervisor's inputs about workers: status reports, losses and task listings.
+impl Supervisor {
+    /// Reports a new worker or a change in a known one. A report of a connected status also marks a lost
+    /// worker as back.
+    pub fn handle_node(&mut self, now: Instant, report: NodeReport) {
+        self.now = now;
+        let (node, is_lost) = (report.node.clone(), report.status == NodeStatus::NotConnected);
+        let Some(change) = self.nodes.report(now, report) else { return };
+        let is_newly_lost = is_lost && self.nodes.lose(now, &node);
+        if change > Change::Load || is_newly_lost {
+            // Stop orphans on this worker without waiting for the batch.
+            let waiting = self.jobs.iter().filter(|(_, job)| job.workers_to_list.contains(&node));
+            self.dirty.extend(waiting.map(|(name, _)| name.clone()));
+            self.nodes_changed(true);
+        } else {
+            // Whether a job waits for a load change is checked once per batch.
+            self.nodes_changed(false);
+        }
+    }
+
+    /// Reports that a worker is shutting down, so that no further task is started there. A task's end can
+    /// reveal this before the worker's next report does.
+    pub fn handle_node_stopping(&mut self, now: Instant, node: &NodeId) {
+        let known = self.nodes.node(node).filter(|node| node.is_connected());
+        let report = known.map(|node| NodeReport { status: NodeStatus::Stopping, ..node.report.clone() });
+        if let Some(report) = report {
+            self.handle_node(now, report);
+        }
+    }
+
+    /// Reports that the cluster has lost contact with a worker. Its attempts become `Unknown`.
+    pub fn handle_node_lost(&mut self, now: Instant, node: &NodeId) {
+        self.now = now;
+        if self.nodes.lose(now, node) {
+            self.nodes_changed(true);
+        }
+    }
+
+    /// Reports that a worker left gracefully: it announced that it had stopped with no tasks left. Its
+    /// attempts are treated as ended, even if their ends were not reported, and are started elsewhere at
+    /// once. A worker that exits while a task outlives its process is [lost](Self::handle_node_lost) instead,
+    /// until it returns.
+    ///
+    /// This applies to the boot that reported last. If a record names a later boot, the worker is only
+    /// treated as lost.
+    pub fn handle_node_left(&mut self, now: Instant, node: &NodeId) {
+        self.handle_node_lost(now, node);
+        if self.has_record_of_later_boot(node) {
+            return;
+        }
+        let mut context = Context { now, seed: self.seed, events: &mut self.events };
+        self.jobs.values_mut().for_each(|job| job.handle_node_left(node, &mut context));
+        self.mark_all_dirty();
+    }
+
+    /// Reports that a worker will certainly not return. Its attempts are marked as lost immediately.
+    pub fn handle_node_removed(&mut self, now: Instant, node: &NodeId) {
+        self.now = now;
+        self.nodes.remove(node);
+        let mut context = Context { now, seed: self.seed, events: &mut self.events };
+        self.jobs.values_mut().for_each(|job| job.handle_node_removed(node, &mut context));
+        self.mark_all_dirty();
+    }
+
+    /// Sets the workers that the cluster no longer admits. Once such a worker is lost, its tasks are replaced without waiting for its return.
+    /// [`LostPolicy::StopAfter`](crate::LostPolicy::StopAfter) still waits until the worker has ended them.
+    pub fn handle_revoked(&mut self, now: Instant, workers: BTreeSet<NodeId>) {
+        self.now = now;
+        if self.nodes.revoked != workers {
+            self.nodes.revoked = workers;
+            self.mark_all_dirty();
+        }
+    }
+
+    /// Returns the attempts whose start on `node` got no response, each with the time when this supervisor
+    /// sent it. The response to an [`Action::List`](crate::Action::List) must include those of them that have
+    /// already ended: an attempt that it lacks is treated as never started, and is repeated.
+    #[must_use]
+    pub fn unanswered_starts(&self, node: &NodeId) -> Vec<(Tag, Option<Instant>)> {
+        let instances = self.jobs.values().flat_map(|job| job.instances.values());
+        // A start that was refused as superseded did not happen, even if the worker remembers a task with
+        // that tag.
+        let unanswered = instances.filter(|one| one.state().is_live() && !one.has_task() && !one.is_behind);
+        unanswered
+            .filter(|one| one.node() == Some(node))
+            .map(|one| (one.record.tag(), one.start_sent_at))
+            .collect()
+    }
+
+    /// Reports the response to an [`Action::List`](crate::Action::List), which must contain all of the
+    /// worker's tagged tasks. `None` means that the request failed, and it is retried.
+    pub fn handle_listing(&mut self, now: Instant, node: &NodeId, listing: u64, answer: Option<Listing>) {
+        self.now = now;
+        let known = self.nodes.node(node).map(|node| node.report.generation);
+        let answer = answer.filter(|answer| Some(answer.generation) >= known);
+        let was_delaying_starts = self.nodes.starts_delayed_until(now).is_some();
+        if !self.nodes.finish_listing(now, node, listing, answer.is_some()) {
+            return;
+        }
+        if was_delaying_starts && self.nodes.starts_delayed_until(now).is_none() {
+            self.nodes_changed(true);
+        }
+        let Some(Listing { generation, tasks }) = answer else { return };
+        for found in tasks {
+            self.handle_found(now, node, generation, found);
+        }
+        for (name, job) in &mut self.jobs {
+            let mut context = Context { now, seed: self.seed, events: &mut self.events };
+            // Most listings change nothing for most jobs, and a reconciliation pass is linear in the job's
+            // instances.
+            if job.handle_listed(node, generation, listing, &mut context) {
+                self.dirty.insert(name.clone());
+            }
+        }
+    }
+
+    /// Returns the tags and task names of the live attempts on `node`.
+    fn known_at(&self, node: &NodeId) -> Vec<(Tag, TaskName)> {
+        let instances = self.jobs.values().flat_map(|job| job.instances.values());
+        let live = instances.filter(|one| one.node() == Some(node) && one.state().is_live());
+        live.filter_map(|one| {
+            let task = one.record.place.as_ref()?.task.clone()?;
+            Some((one.record.tag(), task))
+        })
+        .collect()
+    }
+
+    /// Returns whether another supervisor has placed an attempt on a boot of the worker that has not reported
+    /// to this one.
+    fn has_record_of_later_boot(&self, node: &NodeId) -> bool {
+        let Some(known) = self.nodes.node(node).map(|node| node.report.generation) else { return false };
+        let instances = self.jobs.values().flat_map(|job| job.instances.values());
+        let mut locations = instances.filter_map(|instance| instance.record.place.as_ref());
+        locations.any(|place| place.node == *node && place.generation > known)
+    }
+
+    fn nodes_changed(&mut self, is_fitness_changed: bool) {
+        self.is_eligibility_changed |= is_fitness_changed;
+        self.nodes_at.get_or_insert(self.now + NODES_PAUSE);
     }
 }

@@ -4,29 +4,24 @@
 //! The wrapper filters stale suspicion timers, bounds the timers and the member table, adds the wire version
 //! to packets, and scales the suspicion timeout by the node's local health.
 
-mod probes;
-mod record_queue;
-mod suspicion;
-
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use foca::{
-    AccumulatingRuntime, Codec as _, Foca, Header, Identity as _, Incarnation, OwnedNotification,
-    PostcardCodec, State,
+    AccumulatingRuntime, BroadcastHandler, Codec as _, Foca, Header, Identity as _, Incarnation, Invalidates,
+    Message, OwnedNotification, PostcardCodec, Runtime as _, State, TimerToken,
 };
-use phalanx_base::{Generation, NodeId};
+use phalanx_base::{Boot, Generation, NodeId};
 
-use self::record_queue::RecordQueue;
 use crate::config::Config;
 use crate::health::LocalHealth;
 use crate::identity::Identity;
 use crate::limits::MEMBERS_MAX;
-use crate::probe::Prober;
+use crate::probe::{Outcome, Prober};
 use crate::random::Random;
-use crate::record::Record;
-use crate::timers::Timers;
+use crate::record::{Record, RecordError};
+use crate::timers::{Timer, Timers};
 use crate::wire::{DATAGRAM_ENVELOPE_BYTES, Member, RECORD_BROADCAST_BYTES_MAX, WIRE_VERSION};
 
 /// The reason why the failure detector rejected an input.
@@ -367,4 +362,215 @@ fn new_foca(
     seed: u64,
 ) -> Foca<Identity, PostcardCodec, Random, RecordQueue> {
     Foca::with_custom_broadcast(identity, config, Random::new(seed), PostcardCodec, RecordQueue)
+}
+
+// Fires the detector's timers and runs the SWIM probe cycle.
+impl Detector {
+    /// Fires every timer that is due.
+    pub(crate) fn handle_timeout(&mut self, now: Instant) {
+        while let Some(timer) = self.timers.pop_due(now) {
+            match timer {
+                // This crate runs the probes itself, and reuses only foca's timer and message types.
+                Timer::ProbeRandomMember(token) => self.probe(now, token),
+                Timer::SendIndirectProbe { probed_id, .. } => self.probe_indirectly(&probed_id),
+                timer if self.may_fire(&timer) => self.fire(now, timer),
+                _ => {}
+            }
+        }
+    }
+
+    fn fire(&mut self, now: Instant, timer: Timer) {
+        let suspect = match &timer {
+            Timer::ChangeSuspectToDown { member_id, .. } => Some(member_id.node().clone()),
+            _ => None,
+        };
+        let result = self.foca.handle_timer(timer, &mut self.runtime);
+        self.finish_call(now, result);
+        let member_after = suspect.and_then(|node| self.member(&node).cloned());
+        self.declared_down.extend(member_after.filter(|member| member.state() == State::Down));
+    }
+
+    /// Evaluates the probe of the period that has just ended, and starts the next one.
+    fn probe(&mut self, now: Instant, token: TimerToken) {
+        match self.prober.finish() {
+            None => {}
+            Some(Outcome::Answered) => self.health.probe_answered(),
+            Some(Outcome::Missed(member_id, incarnation)) => {
+                self.handle_missed_probe(now, member_id, incarnation, token);
+            }
+        }
+        let own = self.foca.identity();
+        let others = self.foca.iter_membership_state().filter(|member| member.id().node() != own.node());
+        // If no member is left, foca schedules the timer again when one joins.
+        let Some((target, number)) = self.prober.start(own.node(), others) else { return };
+        self.send(&target, Message::Ping(number));
+        self.timers
+            .insert(now + self.config.probe_rtt, Timer::SendIndirectProbe { probed_id: target, token });
+        self.timers.insert(now + self.config.probe_period, Timer::ProbeRandomMember(token));
+    }
+
+    /// Starts to suspect a member that missed a probe. A member that has since been declared down or replaced
+    /// does not count against the local health, because it could not have answered.
+    fn handle_missed_probe(
+        &mut self,
+        now: Instant,
+        member_id: Identity,
+        incarnation: Incarnation,
+        token: TimerToken,
+    ) {
+        let same = |member: &&Member| *member.id() == member_id && member.state() != State::Down;
+        let Some(member) = self.member(member_id.node()).filter(same).cloned() else { return };
+        self.health.probe_missed();
+        if member.incarnation() == incarnation {
+            self.raise_suspicion(now, &member);
+            let timer = Timer::ChangeSuspectToDown { member_id: member_id.clone(), incarnation, token };
+            self.timers.insert(now + self.suspicion(), timer);
+        }
+        self.own_suspicions.insert(member_id.node().clone(), (member_id, incarnation));
+    }
+
+    fn probe_indirectly(&mut self, probed: &Identity) {
+        let own = self.foca.identity().node();
+        let others = self.foca.iter_membership_state().filter(|member| member.id().node() != own);
+        let request = self.prober.choose_helpers(probed, self.config.indirect_probes, others);
+        let Some((helpers, probe_number)) = request else { return };
+        for helper in helpers {
+            self.send(&helper, Message::PingReq { target: probed.clone(), probe_number });
+            // A helper sends nothing if it cannot reach the target either. Ping it directly too, or losing
+            // half of the cluster would look like isolation.
+            if self.health.is_uncertain() {
+                self.send(&helper, Message::Ping(probe_number));
+            }
+        }
+    }
+
+    /// Sends a message without piggybacked updates. The reply and regular gossip carry those.
+    fn send(&mut self, to: &Identity, message: Message<Identity>) {
+        let src = self.identity().clone();
+        let header = Header { src, src_incarnation: self.incarnation(), dst: to.clone(), message };
+        let mut packet = Vec::new();
+        match PostcardCodec.encode_header(&header, &mut packet) {
+            Ok(()) => self.runtime.send_to(to.clone(), &packet),
+            Err(_) => self.internal_errors += 1,
+        }
+    }
+}
+
+// SWIM suspicion: raising it, timing it, and lowering the local health when it is refuted.
+impl Detector {
+    pub(crate) fn suspects(&self) -> impl Iterator<Item = &Member> {
+        let suspects = self.foca.iter_membership_state().filter(|member| member.state() == State::Suspect);
+        suspects.filter(|member| member.id().node() != self.identity().node())
+    }
+
+    /// Handles evidence that the process of `boot` has exited. The member becomes suspect at once, which is
+    /// gossiped so that it can refute, and is declared down after a shorter timeout. Returns whether there
+    /// was such a member.
+    pub(crate) fn suspect(&mut self, now: Instant, boot: &Boot) -> bool {
+        let member = self.member(&boot.node);
+        let member =
+            member.filter(|member| member.id().boot() == boot && member.state() != State::Down).cloned();
+        let (Some(member), Some(token)) = (member, self.timers.token()) else { return false };
+        if member.state() == State::Alive {
+            self.raise_suspicion(now, &member);
+            self.gossip(now);
+        }
+        let (member_id, incarnation) = (member.id().clone(), member.incarnation());
+        let time = self.config.suspicion_with_evidence.min(self.config.suspicion_at(self.tuned_for.0));
+        self.timers.expedite(now + time, Timer::ChangeSuspectToDown { member_id, incarnation, token });
+        true
+    }
+
+    /// Gives `node` the full suspicion timeout again, if it is a suspect. Called when a new link to it comes
+    /// up.
+    pub(crate) fn extend_suspicion(&mut self, now: Instant, node: &NodeId) {
+        self.timers.extend_suspicion(node, now + self.suspicion());
+    }
+
+    /// Marks an alive member as suspect, and queues that for gossip.
+    fn raise_suspicion(&mut self, now: Instant, member: &Member) {
+        if member.state() == State::Alive {
+            let suspect = Member::new(member.id().clone(), member.incarnation(), State::Suspect);
+            let result = self.foca.apply_many(std::iter::once(suspect), true, &mut self.runtime);
+            self.finish_call(now, result);
+        }
+    }
+
+    /// Drops this node's own suspicions that have been resolved, and lowers the local health for each one
+    /// that was refuted.
+    fn resolve_own_suspicions(&mut self) {
+        if self.own_suspicions.is_empty() {
+            return;
+        }
+        let mut suspicions = std::mem::take(&mut self.own_suspicions);
+        suspicions.retain(|node, (identity, incarnation)| {
+            let member = self.member(node).filter(|member| member.id() == identity).cloned();
+            let is_refuted = member
+                .as_ref()
+                .is_some_and(|member| member.state() == State::Alive && member.incarnation() > *incarnation);
+            if is_refuted {
+                self.health.record_refutation();
+            }
+            member.is_some_and(|member| member.state() == State::Suspect)
+        });
+        self.own_suspicions = suspicions;
+    }
+
+    /// Adapts the suspicion timeout and the retransmit limit to the cluster size and the local health.
+    pub(crate) fn tune(&mut self, now: Instant) {
+        self.resolve_own_suspicions();
+        let (size, multiplier) = (self.active() + 1, self.health.multiplier());
+        if (size, multiplier) != self.tuned_for {
+            self.tuned_for = (size, multiplier);
+            let result = self.foca.set_config(self.config.for_detector(size, multiplier));
+            self.finish_call(now, result);
+        }
+    }
+
+    /// Returns the current suspicion timeout.
+    fn suspicion(&self) -> Duration {
+        self.config.suspicion_at(self.tuned_for.0) * self.health.multiplier()
+    }
+
+    /// The timer gate: returns `false` for a suspicion timer whose member is no longer suspect in that
+    /// incarnation. foca would otherwise notify the member that it is down despite its refutation, and a
+    /// healthy node would renew its identity.
+    fn may_fire(&self, timer: &Timer) -> bool {
+        #[cfg(test)]
+        if self.gate_open {
+            return true;
+        }
+        let Timer::ChangeSuspectToDown { member_id, incarnation, .. } = timer else { return true };
+        self.members().any(|member| {
+            member.id() == member_id
+                && member.incarnation() == *incarnation
+                && member.state() == State::Suspect
+        })
+    }
+}
+
+// Lets foca identify the roster records that are piggybacked on its packets.
+
+/// A foca broadcast handler that keys each roster record by its node. Records are merged outside of foca.
+struct RecordQueue;
+
+struct RecordKey(NodeId);
+
+impl Invalidates for RecordKey {
+    fn invalidates(&self, other: &Self) -> bool {
+        self.0 == other.0
+    }
+}
+
+impl BroadcastHandler<Identity> for RecordQueue {
+    type Key = RecordKey;
+    type Error = RecordError;
+
+    fn receive_item(
+        &mut self,
+        record: &[u8],
+        _sender: Option<&Identity>,
+    ) -> Result<Option<RecordKey>, RecordError> {
+        Record::decode(record).map(|record| Some(RecordKey(record.boot.node)))
+    }
 }

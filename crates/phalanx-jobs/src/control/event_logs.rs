@@ -1,0 +1,585 @@
+//! The proxy's view of the event logs of one boot of a worker.
+//!
+//! A handler processes at most one batch per task at a time, and later entries are queued. A sequence number
+//! is acknowledged only after the handler has returned from its batch.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::time::Instant;
+
+use bytes::Bytes;
+use phalanx_base::{Generation, NodeId, TraceParent, planted};
+
+use super::limits::{
+    DispatchedBatches, ENTRIES_MAX, EVENTS_BYTES_MAX, LimitExceeded, STATES_BYTES_MAX, TASKS_MAX,
+};
+use super::{ControlEvent, Effects, Handle, HandledClasses};
+use crate::class::CLASS_NAME_BYTES_MAX;
+use crate::events::{Cursor, EVENTS_IN_FLIGHT_MAX, LOGS_MAX, Received};
+use crate::lifecycle::EndSummary;
+use crate::outcome::TaskEnd;
+use crate::session::Violation;
+use crate::wire::{
+    ClassId, CursorsDigest, EventBody, EventEntry, Instance, Kind, TaskId, TaskSnapshot, TaskState,
+};
+
+/// The end of a gap of unknown length, used when the worker that knew the length is gone.
+const OPEN_END: u64 = u64::MAX;
+
+/// The event logs of one boot of a worker, as tracked by its proxy.
+#[derive(Debug)]
+pub(crate) struct BootLogs {
+    worker: NodeId,
+    generation: Generation,
+    tasks: BTreeMap<TaskId, TaskEventLog>,
+    waiting: usize,
+    waiting_bytes: usize,
+    /// Tasks whose entries are deferred until the handlers have capacity.
+    held_back: BTreeSet<TaskId>,
+    /// The classes whose task states this node keeps.
+    handled: HandledClasses,
+    states_bytes: usize,
+    /// The memory available for task states, after subtracting that used by earlier boots.
+    states_bytes_max: usize,
+    /// Whether a warning about an exceeded limit was already logged in this session.
+    has_warned: bool,
+    /// Task states from the previous owner's handover offer, which are too large for the worker to store.
+    offered: BTreeMap<TaskId, Bytes>,
+    /// Tasks whose end was handled, with its sequence number. If the acknowledgement is lost, the worker
+    /// sends the log again.
+    ended: VecDeque<PendingAck>,
+    /// The number of snapshots still expected in the current session.
+    expected: usize,
+    /// The number of logs acknowledged to their end in the current session.
+    closed: u64,
+    /// Whether the boot has ended and the loss of its tasks has been reported.
+    is_closed: bool,
+}
+
+/// An acknowledgement to send for a task's events up to `through`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct PendingAck {
+    pub(crate) task: TaskId,
+    pub(crate) through: u64,
+    pub(crate) checkpoint: Option<Bytes>,
+    /// Whether `through` is the last entry of the log.
+    pub(crate) closes: bool,
+}
+
+impl BootLogs {
+    pub(super) fn new(worker: NodeId, generation: Generation, handled: HandledClasses) -> Self {
+        Self {
+            worker,
+            generation,
+            tasks: BTreeMap::new(),
+            waiting: 0,
+            waiting_bytes: 0,
+            held_back: BTreeSet::new(),
+            handled,
+            states_bytes: 0,
+            states_bytes_max: STATES_BYTES_MAX,
+            has_warned: false,
+            offered: BTreeMap::new(),
+            ended: VecDeque::new(),
+            expected: 0,
+            closed: 0,
+            is_closed: false,
+        }
+    }
+
+    pub(crate) fn generation(&self) -> Generation {
+        self.generation
+    }
+
+    pub(crate) fn contains(&self, task: &TaskId) -> bool {
+        self.tasks.contains_key(task)
+    }
+
+    /// Iterates over the tasks whose start was reported and whose end was not.
+    pub(crate) fn running(&self) -> impl Iterator<Item = (&TaskId, &ClassId, Option<&Instance>)> {
+        let running = self.tasks.iter().filter(|(_, log)| log.reported == Reported::Started);
+        running.map(|(task, log)| (task, &log.class, log.instance.as_ref()))
+    }
+
+    /// Returns the total size of the task states in bytes.
+    pub(super) fn states_bytes(&self) -> usize {
+        self.states_bytes
+    }
+
+    #[cfg(test)]
+    pub(super) fn len(&self) -> usize {
+        self.tasks.len()
+    }
+
+    /// Reduces the state budget by the `states_bytes` that earlier boots use.
+    pub(super) fn reserve_for_earlier_boots(&mut self, states_bytes: usize) {
+        self.states_bytes_max = STATES_BYTES_MAX.saturating_sub(states_bytes);
+    }
+
+    /// Returns whether the task limit is reached. A well-behaved worker would refuse another task before this
+    /// point.
+    pub(super) fn is_full(&self) -> bool {
+        self.tasks.len() >= TASKS_MAX
+    }
+
+    fn warn_limit_exceeded(&mut self, excess: LimitExceeded) {
+        if !std::mem::replace(&mut self.has_warned, true) {
+            tracing::warn!(worker = %self.worker, %excess, "worker exceeds its memory limit on the control node");
+        }
+    }
+
+    fn remove(&mut self, task: &TaskId) {
+        if let Some(log) = self.tasks.remove(task) {
+            self.states_bytes -= log.state_bytes();
+        }
+    }
+
+    fn retain(&mut self, keeps: impl Fn(&TaskEventLog) -> bool) {
+        self.tasks.retain(|_, log| keeps(log));
+        self.states_bytes = self.tasks.values().map(TaskEventLog::state_bytes).sum();
+    }
+
+    /// Opens the log of a task started through this proxy, so that its class is known before its first event.
+    pub(crate) fn open(&mut self, task: TaskId, class: ClassId, instance: Option<Instance>) {
+        // A retried start of a task that has already ended must not reopen its log.
+        if !self.ended.iter().any(|ended| ended.task == task) {
+            let log = self.tasks.entry(task).or_insert_with(|| TaskEventLog::new(class, instance));
+            // A start that was lost in transit is already known here, and has no snapshot because the task
+            // begins only now.
+            log.confirmed |= log.cursor.handled() == 0;
+        }
+    }
+
+    /// Reports a task's start the first time that any message from the worker mentions it. Returns whether
+    /// this was the first time.
+    pub(crate) fn report_started(&mut self, task: &TaskId, fx: &mut Effects) -> bool {
+        let Some(log) = self.tasks.get_mut(task).filter(|log| log.reported == Reported::Nothing) else {
+            return false;
+        };
+        log.reported = Reported::Started;
+        let (class, instance) = (log.class.clone(), log.instance.clone());
+        let (worker, task) = (self.worker.clone(), task.clone());
+        fx.event(ControlEvent::TaskStarted { worker, task, class, instance });
+        true
+    }
+
+    /// Reports a task's start when one of its entries arrives, followed by its end if `end` is set. Each is
+    /// reported only once.
+    pub(crate) fn report_lifecycle(&mut self, task: &TaskId, end: Option<EndSummary>, fx: &mut Effects) {
+        self.report_started(task, fx);
+        if let (Some(end), Some(log)) = (end, self.tasks.get_mut(task)) {
+            log.report_end(&self.worker, task, end, fx);
+        }
+    }
+
+    /// Removes the log of a task that turned out never to have started.
+    pub(crate) fn forget(&mut self, task: &TaskId) {
+        if self.tasks.get(task).is_some_and(|log| log.dispatched_through.is_none() && log.waiting.is_empty())
+        {
+            self.remove(task);
+        }
+    }
+
+    /// Records that an acknowledgement is being sent.
+    pub(crate) fn acknowledge(&mut self, handled: &PendingAck) {
+        self.closed += u64::from(handled.closes);
+    }
+
+    /// Returns a digest of the position up to which each log is handled and acknowledged.
+    pub(crate) fn cursors(&self) -> CursorsDigest {
+        CursorsDigest::of(self.closed, self.tasks.iter().map(|(task, log)| (task, log.cursor.handled())))
+    }
+
+    /// Returns the states that the worker does not store, for a handover offer: the states not yet passed to
+    /// a handler, and the IDs of tasks whose state a handler holds.
+    pub(crate) fn states_to_offer(&self) -> (Vec<TaskState>, Vec<TaskId>) {
+        let (mut waiting, mut with_handler) = (Vec::new(), Vec::new());
+        for (task, log) in self.tasks.iter().filter(|(_, log)| !log.kept_by_worker) {
+            match &log.restore {
+                Some(Some(state)) => waiting.push(TaskState { task: task.clone(), state: state.clone() }),
+                Some(None) => {}
+                None => with_handler.push(task.clone()),
+            }
+        }
+        (waiting, with_handler)
+    }
+
+    /// Closes the logs after a worker restart by queuing a gap and a lost end for each task's handler. Skips
+    /// tasks that continue in the next boot, which has its own logs for them.
+    pub(super) fn close(
+        &mut self,
+        now: Instant,
+        continues: impl Fn(&TaskId) -> bool,
+        dispatched: &mut DispatchedBatches,
+        fx: &mut Effects,
+    ) {
+        if std::mem::replace(&mut self.is_closed, true) {
+            return;
+        }
+        self.lose();
+        for (task, log) in self.tasks.iter_mut().filter(|(task, log)| !log.ended && !continues(task)) {
+            log.report_end(&self.worker, task, EndSummary::Lost, fx);
+            let first = log.cursor.received().saturating_add(1);
+            let end = EventBody::Ended(TaskEnd::Lost);
+            log.waiting.extend([(first, EventBody::Gap { through: OPEN_END }), (OPEN_END, end)]);
+        }
+        self.dispatch_all(now, dispatched, fx);
+    }
+
+    /// Abandons this boot's logs, and warns if any deferred entries are left undelivered.
+    pub(super) fn abandon(&mut self) {
+        if !self.held_back.is_empty() {
+            self.warn_limit_exceeded(LimitExceeded::Boots);
+        }
+    }
+
+    /// Returns whether the boot has ended and all its entries have been handled.
+    pub(crate) fn is_done(&self) -> bool {
+        self.is_closed
+            && self.tasks.values().all(|log| log.dispatched_through.is_none() && log.waiting.is_empty())
+    }
+}
+
+// The proxy's view of one task's event log.
+
+/// The last lifecycle event that this node has reported for a task.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Reported {
+    Nothing,
+    Started,
+    Ended,
+}
+
+/// The proxy's state for one task's event log.
+#[derive(Debug)]
+struct TaskEventLog {
+    class: ClassId,
+    instance: Option<Instance>,
+    reported: Reported,
+    cursor: Cursor,
+    waiting: VecDeque<(u64, EventBody)>,
+    /// The traces of queued entries, by sequence number.
+    traces: BTreeMap<u64, TraceParent>,
+    /// The last sequence number of the batch that the handler is processing, if any.
+    dispatched_through: Option<u64>,
+    /// When the last batch was dispatched.
+    dispatched_at: Option<Instant>,
+    restore: Option<Option<Bytes>>,
+    /// The handler's state after the last batch, kept in case the acknowledgement is lost.
+    checkpoint: Option<Bytes>,
+    /// Whether the worker stores the latest checkpoint, or will once the acknowledgement arrives.
+    kept_by_worker: bool,
+    ended: bool,
+    /// Whether the worker is known to have this log in the current session.
+    confirmed: bool,
+}
+
+impl TaskEventLog {
+    fn new(class: ClassId, instance: Option<Instance>) -> Self {
+        Self {
+            class,
+            instance,
+            reported: Reported::Nothing,
+            cursor: Cursor::default(),
+            waiting: VecDeque::new(),
+            traces: BTreeMap::new(),
+            dispatched_through: None,
+            dispatched_at: None,
+            restore: None,
+            checkpoint: None,
+            kept_by_worker: true,
+            ended: false,
+            confirmed: true,
+        }
+    }
+
+    /// Reports the task's end, if its start was reported and its end was not.
+    fn report_end(&mut self, worker: &NodeId, task: &TaskId, end: EndSummary, fx: &mut Effects) {
+        if self.reported != Reported::Started {
+            return;
+        }
+        self.reported = Reported::Ended;
+        let (class, instance) = (self.class.clone(), self.instance.clone());
+        let (worker, task) = (worker.clone(), task.clone());
+        fx.event(ControlEvent::TaskEnded { worker, task, class, instance, end });
+    }
+
+    /// Returns the size in bytes of the task's stored states.
+    fn state_bytes(&self) -> usize {
+        let kept = [self.restore.as_ref().and_then(Option::as_ref), self.checkpoint.as_ref()];
+        kept.into_iter().flatten().map(Bytes::len).sum()
+    }
+}
+
+// Queuing of incoming events and their dispatch to handlers, at most one batch per task at a time.
+
+/// The maximum number of entries per batch: enough to amortize the cost of a batch without delaying its
+/// acknowledgement.
+const BATCH_MAX: usize = 64;
+
+/// The number of ended tasks remembered in case their last acknowledgement is lost. Each such task occupies
+/// an in-flight entry at the worker, and acknowledgements arrive in order, so the event window is the bound.
+const ENDED_MAX: usize = EVENTS_IN_FLIGHT_MAX;
+
+impl BootLogs {
+    /// Queues an incoming entry for [`BootLogs::dispatch`]. Returns whether the entry was a duplicate.
+    pub(crate) fn receive(&mut self, mut event: EventEntry) -> Result<bool, Violation> {
+        let Some(log) = self.tasks.get_mut(&event.task) else { return Ok(true) };
+        // A gap may have grown since its start was received. The handler must see each sequence number only
+        // once.
+        let first = event.sequence.max(log.cursor.received().saturating_add(1));
+        match log.cursor.receive(event.sequence, &event.body) {
+            Received::Repeat => return Ok(true),
+            Received::Missing => return Err(Violation::OutOfOrder(Kind::Event)),
+            Received::Next => {}
+        }
+        // The worker's in-flight window bounds both queued and dispatched entries.
+        if self.waiting >= ENTRIES_MAX || self.waiting_bytes >= EVENTS_BYTES_MAX {
+            return Err(Violation::Flood);
+        }
+        event.body.truncate_message();
+        if planted!("gap-not-told") && matches!(event.body, EventBody::Gap { .. }) {
+            return Ok(false);
+        }
+        self.waiting += 1;
+        self.waiting_bytes += event.body.bytes();
+        log.waiting.push_back((first, event.body));
+        Ok(false)
+    }
+
+    /// Records the trace of a received entry, if it has one.
+    pub(crate) fn record_trace(&mut self, task: &TaskId, number: u64, trace: Option<TraceParent>) {
+        if let (Some(trace), Some(log)) = (trace, self.tasks.get_mut(task)) {
+            log.traces.insert(number, trace);
+        }
+    }
+
+    /// Dispatches the next batch to each idle handler.
+    pub(crate) fn dispatch_all(
+        &mut self,
+        now: Instant,
+        dispatched: &mut DispatchedBatches,
+        fx: &mut Effects,
+    ) {
+        let mut tasks: Vec<TaskId> = self.tasks.keys().cloned().collect();
+        if planted!("unsorted") {
+            tasks.sort_by_cached_key(shuffled);
+        }
+        for task in tasks {
+            self.dispatch(now, &task, dispatched, fx);
+        }
+    }
+
+    /// Dispatches deferred batches while the handlers have capacity.
+    pub(crate) fn dispatch_held_back(
+        &mut self,
+        now: Instant,
+        dispatched: &mut DispatchedBatches,
+        fx: &mut Effects,
+    ) {
+        while dispatched.has_capacity()
+            && let Some(task) = self.held_back.pop_first()
+        {
+            self.dispatch(now, &task, dispatched, fx);
+        }
+    }
+
+    /// Dispatches a task's next batch, unless its handler is busy or the handlers together are at capacity.
+    pub(crate) fn dispatch(
+        &mut self,
+        now: Instant,
+        task: &TaskId,
+        dispatched: &mut DispatchedBatches,
+        fx: &mut Effects,
+    ) {
+        let Some(log) = self.tasks.get_mut(task) else { return };
+        if log.dispatched_through.is_some() || log.waiting.is_empty() {
+            return;
+        }
+        if !dispatched.has_capacity() {
+            self.held_back.insert(task.clone());
+            return;
+        }
+        let count = log.waiting.len().min(BATCH_MAX);
+        let entries: Vec<(u64, EventBody)> = log.waiting.drain(..count).collect();
+        self.waiting = self.waiting.saturating_sub(count);
+        let bytes: usize = entries.iter().map(|(_, body)| body.bytes()).sum();
+        self.waiting_bytes = self.waiting_bytes.saturating_sub(bytes);
+        log.dispatched_through = entries.last().map(|(sequence, body)| match body {
+            EventBody::Gap { through } => *through,
+            EventBody::Emitted(_) | EventBody::Ended(_) => *sequence,
+        });
+        if let (Some(through), false) = (log.dispatched_through, log.traces.is_empty()) {
+            let later = log.traces.split_off(&through.saturating_add(1));
+            let traces = std::mem::replace(&mut log.traces, later);
+            fx.traces(self.worker.clone(), task.clone(), traces.into_iter().collect());
+        }
+        log.dispatched_at = Some(now);
+        log.ended |= matches!(entries.last(), Some((_, EventBody::Ended(_))));
+        dispatched.begin(self.generation, task, &entries);
+        self.states_bytes -= log.state_bytes();
+        let restore = log.restore.take();
+        self.states_bytes += log.state_bytes();
+        fx.event(ControlEvent::Handle(Handle {
+            worker: self.worker.clone(),
+            generation: self.generation,
+            task: task.clone(),
+            class: log.class.clone(),
+            restore,
+            entries,
+        }));
+    }
+
+    /// Records that a handler has finished a batch. Returns the acknowledgement to send.
+    pub(crate) fn handled(
+        &mut self,
+        task: &TaskId,
+        through: u64,
+        checkpoint: Option<Bytes>,
+    ) -> Option<PendingAck> {
+        // Ignore the result of a batch that an earlier incarnation of this proxy dispatched.
+        let log = self.tasks.get_mut(task).filter(|log| log.dispatched_through == Some(through))?;
+        log.dispatched_through = None;
+        if through > log.cursor.handled() {
+            self.states_bytes -= log.state_bytes();
+            log.cursor.handle(through);
+            let budget = self.states_bytes_max.saturating_sub(self.states_bytes);
+            log.checkpoint = checkpoint.clone().filter(|state| state.len() <= budget);
+            log.kept_by_worker = checkpoint.is_some();
+            self.states_bytes += log.state_bytes();
+        }
+        let closes = log.ended && log.waiting.is_empty();
+        let handled = PendingAck { task: task.clone(), through, checkpoint, closes };
+        if closes {
+            self.remove(task);
+            self.ended.push_back(PendingAck { checkpoint: None, ..handled.clone() });
+            if self.ended.len() > ENDED_MAX {
+                self.ended.pop_front();
+            }
+        } else if !log.confirmed && self.expected == 0 {
+            self.remove(task);
+        }
+        Some(handled)
+    }
+
+    /// Returns whether no handler is processing a batch.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.tasks.values().all(|log| log.dispatched_through.is_none())
+    }
+
+    /// Returns the task whose handler has been running the longest, with its class and the dispatch time.
+    pub(crate) fn oldest_dispatched(&self) -> Option<(&TaskId, &ClassId, Instant)> {
+        let dispatched = self.tasks.iter().filter(|(_, log)| log.dispatched_through.is_some());
+        dispatched
+            .filter_map(|(task, log)| Some((task, &log.class, log.dispatched_at?)))
+            .min_by_key(|(.., dispatched_at)| *dispatched_at)
+    }
+}
+
+/// Injected bug: returns a sort key that differs between processes, like the iteration order of a hash map.
+fn shuffled(task: &TaskId) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    (std::process::id(), task).hash(&mut hasher);
+    hasher.finish()
+}
+
+// Resumption of event logs in a new session, which reconciles the worker's snapshots with this node's
+// cursors.
+impl BootLogs {
+    /// Drops the queued entries after the session is lost. The worker will resend them.
+    pub(crate) fn lose(&mut self) {
+        (self.waiting, self.waiting_bytes) = (0, 0);
+        self.held_back.clear();
+        for log in self.tasks.values_mut() {
+            log.waiting.clear();
+            log.cursor.lose(log.dispatched_through);
+        }
+    }
+
+    /// Starts a new session that opens with the given number of log snapshots.
+    ///
+    /// # Errors
+    /// Returns [`Violation::Flood`] if `snapshots` exceeds the number of logs that a worker can have.
+    pub(crate) fn begin(&mut self, snapshots: u32) -> Result<(), Violation> {
+        self.expected = usize::try_from(snapshots).unwrap_or(usize::MAX);
+        if self.expected > LOGS_MAX {
+            return Err(Violation::Flood);
+        }
+        (self.closed, self.has_warned) = (0, false);
+        if self.tasks.len() > TASKS_MAX {
+            self.warn_limit_exceeded(LimitExceeded::Tasks);
+            self.retain(|log| log.dispatched_through.is_some());
+        }
+        for log in self.tasks.values_mut() {
+            log.confirmed = false;
+        }
+        self.forget_unconfirmed();
+        Ok(())
+    }
+
+    /// Returns whether all snapshots of the current session have arrived, so that events may follow.
+    pub(crate) fn is_resumed(&self) -> bool {
+        self.expected == 0
+    }
+
+    /// Stores the task states that came with the previous owner's handover offer.
+    pub(crate) fn expect_states(&mut self, states: Vec<TaskState>) {
+        self.offered = states.into_iter().map(|TaskState { task, state }| (task, state)).collect();
+    }
+
+    /// Resumes a log from the worker's snapshot. Returns an acknowledgement if this node has handled events
+    /// that the worker still considers unacknowledged.
+    ///
+    /// # Errors
+    /// Returns [`Violation::OutOfOrder`] if more snapshots arrive than were announced, or
+    /// [`Violation::TooLarge`] if the class name is too long.
+    pub(crate) fn resume(&mut self, snapshot: TaskSnapshot) -> Result<Option<PendingAck>, Violation> {
+        self.expected = self.expected.checked_sub(1).ok_or(Violation::OutOfOrder(Kind::TaskSnapshot))?;
+        let TaskSnapshot { task, class, acked, checkpoint, instance, .. } = snapshot;
+        if class.name.len() > CLASS_NAME_BYTES_MAX {
+            return Err(Violation::TooLarge(Kind::TaskSnapshot));
+        }
+        if let Some(ended) = self.ended.iter().find(|ended| ended.task == task) {
+            let again = ended.clone();
+            self.forget_unconfirmed();
+            return Ok(Some(again));
+        }
+        let is_new = !self.tasks.contains_key(&task);
+        let log = self.tasks.entry(task.clone()).or_insert_with(|| TaskEventLog::new(class, instance));
+        log.confirmed = true;
+        let acked = if planted!("lost-cursor") && is_new { acked + 1 } else { acked };
+        let mut exceeds = false;
+        if log.cursor.resume(acked) || is_new {
+            self.states_bytes -= log.state_bytes();
+            log.kept_by_worker = checkpoint.is_some() || acked == 0;
+            // A state is useless without a handler here, and the worker keeps it for the next owner.
+            let state = match checkpoint {
+                Some(state) => Some(state).filter(|_| self.handled.has(&log.class)),
+                None => self.offered.remove(&task),
+            };
+            let budget = self.states_bytes_max.saturating_sub(self.states_bytes);
+            exceeds = state.as_ref().is_some_and(|state| state.len() > budget);
+            (log.restore, log.checkpoint) = (Some(state.filter(|_| !exceeds)), None);
+            self.states_bytes += log.state_bytes();
+        }
+        let (through, checkpoint) = (log.cursor.handled(), log.checkpoint.clone());
+        if through > acked {
+            // The acknowledgement is sent again, with this checkpoint.
+            log.kept_by_worker = checkpoint.is_some();
+        }
+        if exceeds {
+            self.warn_limit_exceeded(LimitExceeded::States);
+        }
+        self.forget_unconfirmed();
+        Ok((through > acked).then_some(PendingAck { task, through, checkpoint, closes: false }))
+    }
+
+    /// Once all snapshots have arrived, drops the tasks that had none. Such a task never started, or its log
+    /// was completed on another node.
+    fn forget_unconfirmed(&mut self) {
+        if self.is_resumed() {
+            self.offered.clear();
+            self.retain(|log| log.confirmed || log.dispatched_through.is_some());
+        }
+    }
+}
