@@ -24,7 +24,7 @@ fn user_drains_a_node() {
     shop.apply_web();
     let mut browser = Browser::start();
     browser.open(&shop.link);
-    browser.wait_for_text("Nothing is wrong");
+    browser.wait_for_text("No problems found");
     assert!(
         !browser.evaluate("location.href").as_str().unwrap().contains("token"),
         "the token must not remain in the browser history"
@@ -32,11 +32,11 @@ fn user_drains_a_node() {
     browser.click("link", "Nodes");
     browser.click("link", "worker-1");
     browser.click("button", "Drain…");
-    browser.wait_for_text("It gets no new task.");
+    browser.wait_for_text("The worker stops accepting tasks.");
     browser.click("button", "Drain");
-    browser.wait_for_text("No task is left");
+    browser.wait_for_text("No tasks remain");
     eventually("the worker is drained", || (shop.state_of("worker-1") == "stopped").then_some(()));
-    browser.click("button", "Take tasks again");
+    browser.click("button", "Mark ready");
     browser.wait_for_text("worker-1 is ready.");
     assert_eq!(shop.state_of("worker-1"), "ready");
     assert!(browser.errors.is_empty(), "{:?}", browser.errors);
@@ -52,10 +52,11 @@ fn user_scales_a_job_and_follows_a_task_log() {
     browser.click("link", "Jobs");
     browser.click("link", "shop/web");
     browser.wait_for_text("2 instances, 2 running");
-    browser.fill("spinbutton", "Tasks", "3");
+    browser.fill("spinbutton", "Count", "3");
     browser.click("button", "Scale");
-    browser.wait_for_text("shop/web is to have 3 tasks.");
+    browser.wait_for_text("Scaled shop/web to 3 instances.");
     browser.wait_for_text("3 instances, 3 running");
+    browser.wait_for_text("shop/web#0");
 
     // The task prints its second line only after the page has shown the first.
     let task =
@@ -66,9 +67,9 @@ fn user_scales_a_job_and_follows_a_task_log() {
     std::fs::write(env.path("worker-1.work/go"), "").unwrap();
     browser.wait_for_text("second");
     browser.click("button", "Kill…");
-    browser.wait_for_text("It ends at once");
-    browser.click("button", "Kill it");
-    browser.wait_for_text("It has ended: ");
+    browser.wait_for_text("The task ends immediately");
+    browser.click("button", "Kill");
+    browser.wait_for_text("Task ended: ");
     browser.wait_for_text("killed");
     assert!(browser.errors.is_empty(), "{:?}", browser.errors);
 }
@@ -84,9 +85,9 @@ fn rows_do_not_move_under_the_pointer() {
     browser.wait_for_text("2 tasks");
     browser.hover("link", &short(&second));
     shop.control.cli(&["task", "kill", &first]).exits_with(0);
-    browser.wait_for_text("1 gone: update the list");
+    browser.wait_for_text("1 removed: refresh list");
     assert!(browser.text().contains("exec sleep 600"), "the row must stay until the user refreshes the list");
-    browser.click("button", "1 gone: update the list");
+    browser.click("button", "1 removed: refresh list");
     eventually("the row is gone", || (!browser.text().contains("exec sleep 600")).then_some(()));
     assert!(browser.text().contains("exec sleep 601"));
 }

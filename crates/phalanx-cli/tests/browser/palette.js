@@ -1,29 +1,29 @@
-// Makes a PNG small: it gets a palette instead of a colour for each pixel. It comes in base64, and goes as bytes.
-// `APART`: how far colours of the palette are from each other at least, squared.
-async (png, COLOURS_MAX, APART) => {
-  const bytes = Uint8Array.from(atob(png), (letter) => letter.charCodeAt(0));
+// Shrinks a PNG by converting it to indexed colour. Takes the image as base64 and returns its bytes. `DISTANCE_MIN` is the minimum
+// squared distance between palette colours.
+async (png, COLOURS_MAX, DISTANCE_MIN) => {
+  const bytes = Uint8Array.from(atob(png), (char) => char.charCodeAt(0));
   const bitmap = await createImageBitmap(new Blob([bytes], { type: "image/png" }));
   const { width, height } = bitmap;
   const canvas = new OffscreenCanvas(width, height).getContext("2d");
   canvas.drawImage(bitmap, 0, 0);
   const pixels = new Uint32Array(canvas.getImageData(0, 0, width, height).data.buffer);
 
-  const parts = (colour) => [colour & 255, (colour >> 8) & 255, (colour >> 16) & 255];
-  const distance = (one, other) => one.reduce((sum, part, index) => sum + (part - other[index]) ** 2, 0);
+  const channels = (colour) => [colour & 255, (colour >> 8) & 255, (colour >> 16) & 255];
+  const distance = (a, b) => a.reduce((sum, part, index) => sum + (part - b[index]) ** 2, 0);
   const counts = new Map();
   for (const pixel of pixels) counts.set(pixel, (counts.get(pixel) ?? 0) + 1);
   const palette = [];
-  const places = new Map();
-  for (const [pixel] of [...counts].sort(([, one], [, other]) => other - one)) {
-    const colour = parts(pixel);
+  const indices = new Map();
+  for (const [pixel] of [...counts].sort(([, a], [, b]) => b - a)) {
+    const colour = channels(pixel);
     const distances = palette.map((known) => distance(known, colour));
     const nearest = distances.indexOf(Math.min(...distances));
-    if (palette.length < COLOURS_MAX && !(distances[nearest] < APART)) places.set(pixel, palette.push(colour) - 1);
-    else places.set(pixel, nearest);
+    if (palette.length < COLOURS_MAX && !(distances[nearest] < DISTANCE_MIN)) indices.set(pixel, palette.push(colour) - 1);
+    else indices.set(pixel, nearest);
   }
 
   const rows = new Uint8Array((width + 1) * height);
-  pixels.forEach((pixel, index) => (rows[index + Math.floor(index / width) + 1] = places.get(pixel)));
+  pixels.forEach((pixel, index) => (rows[index + Math.floor(index / width) + 1] = indices.get(pixel)));
   const deflated = new Blob([rows]).stream().pipeThrough(new CompressionStream("deflate"));
   const data = new Uint8Array(await new Response(deflated).arrayBuffer());
 

@@ -147,7 +147,7 @@ fn take_screenshots_for_the_dashboard_guide() {
         ("tasks", "#/tasks?all=true".to_owned(), "exited with code 7"),
         ("task", fragment("task", "task", &task), "frame 40"),
         ("jobs", "#/jobs".to_owned(), "4 jobs"),
-        ("job", fragment("job", "name", "media/render"), "Last ends"),
+        ("job", fragment("job", "name", "media/render"), "Last ended attempts"),
         ("placement", "#/placement?where=zone%3Da".to_owned(), "The next task"),
         ("data", "#/data".to_owned(), "photos"),
         ("topics", "#/topics".to_owned(), "plant/+/heat"),

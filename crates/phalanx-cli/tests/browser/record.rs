@@ -34,12 +34,12 @@ fn recording_shows_every_page_offline_and_is_read_only() {
 
     let mut browser = Browser::start();
     browser.open(&format!("file://{}", file.display()));
-    browser.wait_for_text("This is a record of the cluster as it was");
-    browser.wait_for_text("Nothing is wrong");
+    browser.wait_for_text("This is a recording of the cluster");
+    browser.wait_for_text("No problems found");
     for page in PAGES.iter().skip(1) {
         browser.click("link", page);
         browser.wait_for_text(page);
-        assert!(!browser.text().contains("has no answer to this"), "{page}: {}", browser.text());
+        assert!(!browser.text().contains("not included in the"), "{page}: {}", browser.text());
     }
     let all_disabled = "[...document.querySelectorAll('main button')].every((button) => button.disabled)";
     browser.click("link", "Nodes");

@@ -1,28 +1,28 @@
-// The jobs that the cluster keeps running.
+// The Jobs page: the job list and a form that applies a job file.
 
 import { html, useState } from "../vendor/preact.js";
-import { change } from "../parts/api.js";
-import { Outcome, useDeed } from "../parts/deed.js";
+import { mutate } from "../parts/api.js";
+import { ActionResult, useAction } from "../parts/action.js";
 import { Filter } from "../parts/filter.js";
-import { Head } from "../parts/head.js";
+import { PageHeader } from "../parts/header.js";
 import { List } from "../parts/list.js";
-import { to } from "../parts/place.js";
+import { linkTo } from "../parts/router.js";
 import { State } from "../parts/state.js";
-import { visible } from "../parts/visible.js";
-import { number } from "../parts/words.js";
+import { escapeText } from "../parts/escape.js";
+import { number } from "../parts/format.js";
 
 const FIELDS = [{ name: "status", label: "State", options: ["placing", "placed", "updating", "paused", "degraded", "failed", "complete", "stopped"] }];
 
 const COLUMNS = [
-  { name: "Job", cell: ({ name }) => html`<a href=${to("job", { name })}>${name}</a>` },
-  { name: "State", cell: ({ status }) => html`<${State} word=${status} />` },
-  { name: "Running", numeric: true, cell: ({ running, desired }) => (desired === null ? `${number(running)}, one a node` : `${number(running)} of ${number(desired)}`) },
+  { name: "Job", cell: ({ name }) => html`<a href=${linkTo("job", { name })}>${name}</a>` },
+  { name: "State", cell: ({ status }) => html`<${State} state=${status} />` },
+  { name: "Running", numeric: true, cell: ({ running, desired }) => (desired === null ? `${number(running)} (per node)` : `${number(running)} of ${number(desired)}`) },
   { name: "Job class", wide: true, cell: ({ class: kind }) => kind },
   { name: "Version", wide: true, numeric: true, cell: ({ version }) => version },
-  { name: "Waits for", wide: true, cell: ({ waits }) => waits && visible(waits) },
+  { name: "Waiting for", wide: true, cell: ({ waits }) => waits && escapeText(waits) },
 ];
 
-const EMPTY = html`<p>No job is there. Write what is to run into a file, and give it to <code>phalanx job apply FILE</code>, or apply it below.</p>`;
+const EMPTY = html`<p>No jobs. Run <code>phalanx job apply FILE</code>, or apply a job file below.</p>`;
 
 const SAMPLE = `name = "web"
 count = 2
@@ -33,26 +33,26 @@ arguments = ["-c", "echo up; exec sleep 600"]`;
 
 function Apply() {
   const [text, setText] = useState("");
-  const deed = useDeed();
+  const action = useAction();
   const apply = (event) => {
     event.preventDefault();
-    deed.run(() => change("job", {}, { method: "PUT", body: text }), ({ name }) => `${name} is applied.`);
+    action.run(() => mutate("job", {}, { method: "PUT", body: text }), ({ name }) => `Applied ${name}.`);
   };
   const read = async (event) => setText(await event.target.files[0].text());
   return html`<details class="apply">
-    <summary>Apply a file</summary>
+    <summary>Apply a job file</summary>
     <form onSubmit=${apply}>
       <label>File <input type="file" accept=".toml" onChange=${read} /></label>
-      <label>What it says <textarea rows="10" spellcheck="false" required placeholder=${SAMPLE} value=${text} onInput=${(event) => setText(event.target.value)}></textarea></label>
-      <button class="main" disabled=${deed.isBusy}>Apply</button>
+      <label>Job spec <textarea rows="10" spellcheck="false" required placeholder=${SAMPLE} value=${text} onInput=${(event) => setText(event.target.value)}></textarea></label>
+      <button class="main" disabled=${action.isBusy}>Apply</button>
     </form>
-    <${Outcome} deed=${deed} />
+    <${ActionResult} action=${action} />
   </details>`;
 }
 
 export function Jobs({ query }) {
-  return html`<${Head} title="Jobs" />
+  return html`<${PageHeader} title="Jobs" />
     <${Filter} page="jobs" query=${query} fields=${FIELDS} />
-    <${List} name="jobs" noun="job" page="jobs" query=${{ status: query.status }} place=${query} columns=${COLUMNS} empty=${EMPTY} />
+    <${List} name="jobs" noun="job" page="jobs" query=${{ status: query.status }} params=${query} columns=${COLUMNS} empty=${EMPTY} />
     <${Apply} />`;
 }

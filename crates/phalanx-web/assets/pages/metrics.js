@@ -1,18 +1,18 @@
-// The last hour of the cluster, or of one node.
+// The Metrics page: charts of the last hour for the cluster or for one node.
 
 import { html } from "../vendor/preact.js";
-import { addressOf } from "../parts/api.js";
+import { buildUrl } from "../parts/api.js";
 import { Chart } from "../parts/chart.js";
 import { Filter } from "../parts/filter.js";
-import { Head } from "../parts/head.js";
-import { usePolled } from "../parts/poll.js";
-import { Problem } from "../parts/problem.js";
+import { PageHeader } from "../parts/header.js";
+import { usePolling } from "../parts/poll.js";
+import { ErrorMessage } from "../parts/error.js";
 
 const FIELDS = [{ name: "node", label: "Node", hint: "control-1" }];
 
 const CHARTS = [
-  { series: "calls", name: "Calls a second" },
-  { series: "failures", name: "Failures a second", isBad: true },
+  { series: "calls", name: "Calls per second" },
+  { series: "failures", name: "Failures per second", isBad: true },
   { series: "tasks", name: "Tasks" },
   { series: "workers", name: "Workers" },
   { series: "cpu_percent", name: "CPU", unit: " %", top: 100 },
@@ -20,11 +20,11 @@ const CHARTS = [
 ];
 
 export function Metrics({ query: { node } }) {
-  const { value: metrics, error } = usePolled(addressOf("metrics", { node }), 10);
+  const { value: metrics, error } = usePolling(buildUrl("metrics", { node }), 10);
   const charts = CHARTS.filter(({ series }) => metrics?.series[series]);
-  return html`<${Head} title="Metrics"><p class="hint">The last hour${node ? ` of ${node}` : ""}, as far as a page has looked. For more, let Prometheus read <code>/metrics</code>.</p><//>
-    <${Filter} page="metrics" query=${{ node }} fields=${FIELDS} verb="Show" />
-    <${Problem} error=${error?.status ? error : null} />
+  return html`<${PageHeader} title="Metrics"><p class="hint">Last hour${node ? ` on ${node}` : ""}, sampled while the dashboard is open. For a longer history, use Prometheus to scrape <code>/metrics</code>.</p><//>
+    <${Filter} page="metrics" query=${{ node }} fields=${FIELDS} submitLabel="Show" />
+    <${ErrorMessage} error=${error?.status ? error : null} />
     <section class="charts" aria-label="Charts">
       ${charts.map(({ series, ...chart }) => html`<${Chart} key=${series} ...${chart} samples=${metrics.series[series]} seconds=${metrics.every_seconds} />`)}
     </section>`;

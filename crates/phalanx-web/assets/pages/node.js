@@ -1,105 +1,105 @@
-// One node: how it is, what it runs, and what one may do with it.
+// The node details page: the node's state, usage, tasks and actions.
 
 import { html } from "../vendor/preact.js";
-import { addressOf, change } from "../parts/api.js";
-import { Asking } from "../parts/asking.js";
-import { Outcome, useDeed } from "../parts/deed.js";
+import { buildUrl, mutate } from "../parts/api.js";
+import { ConfirmButton } from "../parts/confirm.js";
+import { ActionResult, useAction } from "../parts/action.js";
 import { Gauge } from "../parts/gauge.js";
-import { Facts, Head } from "../parts/head.js";
+import { Properties, PageHeader } from "../parts/header.js";
 import { Labels } from "../parts/labels.js";
 import { List } from "../parts/list.js";
-import { to } from "../parts/place.js";
-import { usePolled } from "../parts/poll.js";
-import { Problem } from "../parts/problem.js";
-import { Words } from "../parts/prose.js";
+import { linkTo } from "../parts/router.js";
+import { usePolling } from "../parts/poll.js";
+import { ErrorMessage } from "../parts/error.js";
+import { RichText } from "../parts/text.js";
 import { State } from "../parts/state.js";
-import { clock, count, duration, shortTask } from "../parts/words.js";
+import { formatTime, count, duration, shortTask } from "../parts/format.js";
 import { COLUMNS } from "./tasks.js";
 
-const told = ({ node, status }) => `${node} is ${status}.`;
+const statusMessage = ({ node, status }) => `${node} is ${status}.`;
 
-function Drain({ name, deed }) {
+function Drain({ name, action }) {
   const drain = ({ deadline, force, persist }) =>
-    deed.run(() => change("node/drain", { name, deadline, force, persist }), () => `${name} is being drained. It says below what it waits for.`);
-  return html`<${Asking} label="Drain…" title="Drain ${name}?" verb="Drain" disabled=${deed.isBusy} act=${drain}>
-    <p>It gets no new task. Its tasks of jobs and its data move to other workers; all other tasks run to their end.</p>
+    action.run(() => mutate("node/drain", { name, deadline, force, persist }), () => `Draining ${name}. Progress is shown below.`);
+  return html`<${ConfirmButton} label="Drain…" title="Drain ${name}?" confirmLabel="Drain" disabled=${action.isBusy} onConfirm=${drain}>
+    <p>The worker stops accepting tasks. Its job instances and replicas move to other workers. Other tasks run to completion.</p>
     <label>Deadline <input name="deadline" defaultValue="10m" required /></label>
-    <label class="check"><input type="checkbox" name="force" value="true" />Stop what still runs then</label>
+    <label class="check"><input type="checkbox" name="force" value="true" />Stop remaining tasks at the deadline</label>
     <label class="check"><input type="checkbox" name="persist" value="true" />Stay drained across restarts</label>
   <//>`;
 }
 
-function Stop({ name, deed }) {
+function Stop({ name, action }) {
   const stop = ({ deadline }) =>
-    deed.run(() => change("node/stop", { name, deadline }), () => `${name} stops its tasks.`);
-  return html`<${Asking} label="Stop…" title="Stop all tasks of ${name}?" verb="Stop them" isGrave disabled=${deed.isBusy} act=${stop}>
-    <p>Each task is told to stop at once. Those that still run at the deadline are killed.</p>
+    action.run(() => mutate("node/stop", { name, deadline }), () => `Stopping all tasks on ${name}.`);
+  return html`<${ConfirmButton} label="Stop…" title="Stop all tasks on ${name}?" confirmLabel="Stop tasks" isDanger disabled=${action.isBusy} onConfirm=${stop}>
+    <p>All tasks are asked to stop now. Tasks that are still running at the deadline are killed.</p>
     <label>Deadline <input name="deadline" defaultValue="30s" required /></label>
   <//>`;
 }
 
-function Label({ name, deed }) {
+function Label({ name, action }) {
   const label = ({ changes }) =>
-    deed.run(() => change("node/label", { name, change: changes.split(/\s+/).filter(Boolean) }), () => `${name} has new labels.`);
-  return html`<${Asking} label="Label…" title="Label ${name}" verb="Change labels" disabled=${deed.isBusy} act=${label}>
-    <p>Write <code>gpu</code> or <code>zone=a</code> to set a label, and <code>spot-</code> to remove one.</p>
+    action.run(() => mutate("node/label", { name, change: changes.split(/\s+/).filter(Boolean) }), () => `Updated the labels of ${name}.`);
+  return html`<${ConfirmButton} label="Label…" title="Label ${name}" confirmLabel="Change labels" disabled=${action.isBusy} onConfirm=${label}>
+    <p>Enter <code>gpu</code> or <code>zone=a</code> to set a label, and <code>spot-</code> to remove one.</p>
     <label>Changes <input name="changes" required placeholder="gpu zone=a spot-" autocapitalize="off" /></label>
   <//>`;
 }
 
-function Forget({ name, deed }) {
-  const forget = () => deed.run(() => change("node/forget", { name }), () => `${name} is forgotten.`);
-  return html`<${Asking} label="Forget…" title="Forget ${name}?" verb="Forget it" isGrave disabled=${deed.isBusy} act=${forget}>
-    <p>Do this where the worker will not come back. It goes from the lists.</p>
+function Forget({ name, action }) {
+  const forget = () => action.run(() => mutate("node/forget", { name }), () => `Removed ${name} from the node list.`);
+  return html`<${ConfirmButton} label="Forget…" title="Forget ${name}?" confirmLabel="Forget" isDanger disabled=${action.isBusy} onConfirm=${forget}>
+    <p>This removes the worker from the node list. Use it only if the worker will not return.</p>
   <//>`;
 }
 
-function Actions({ node, deed }) {
+function Actions({ node, action }) {
   const { node: name, state, worker } = node;
-  if (!worker) return html`<div class="buttons"><${Forget} name=${name} deed=${deed} /></div>`;
-  const turn = (verb) => deed.run(() => change(`node/${verb}`, { name }), told);
+  if (!worker) return html`<div class="buttons"><${Forget} name=${name} action=${action} /></div>`;
+  const setState = (verb) => action.run(() => mutate(`node/${verb}`, { name }), statusMessage);
   return html`<div class="buttons">
     ${state === "ready"
-      ? html`<${Drain} name=${name} deed=${deed} /><button disabled=${deed.isBusy} onClick=${() => turn("standby")}>Standby</button>`
-      : html`<button class="main" disabled=${deed.isBusy} onClick=${() => turn("ready")}>Take tasks again</button>`}
-    <${Stop} name=${name} deed=${deed} /><${Label} name=${name} deed=${deed} />
+      ? html`<${Drain} name=${name} action=${action} /><button disabled=${action.isBusy} onClick=${() => setState("standby")}>Standby</button>`
+      : html`<button class="main" disabled=${action.isBusy} onClick=${() => setState("ready")}>Mark ready</button>`}
+    <${Stop} name=${name} action=${action} /><${Label} name=${name} action=${action} />
   </div>`;
 }
 
-function why({ why: reason, ends_in_ms: left }) {
+function blockingReason({ why: reason, ends_in_ms: remainingMs }) {
   if (reason) return reason;
-  if (left === null || left === undefined) return "runs on, and was not told to stop";
-  return left ? `was told to stop, and is ended in ${duration(left)}` : "is being ended";
+  if (remainingMs === null || remainingMs === undefined) return "still running, no stop requested";
+  return remainingMs ? `stop requested, will be killed in ${duration(remainingMs)}` : "being killed";
 }
 
-/** What a worker waits for that takes no new task. */
+/** Lists the tasks that a draining, stopping or standby worker is still running. */
 function Blocking({ name }) {
-  const { value: progress } = usePolled(addressOf("node/progress", { name }), 2);
+  const { value: progress } = usePolling(buildUrl("node/progress", { name }), 2);
   if (!progress) return null;
   const { tasks, blocking, error } = progress;
-  return html`<section class="blocking" aria-label="What it waits for">
-    <h2>${tasks ? `Waits for ${count(tasks, "task")}` : "No task is left: it can be switched off"}</h2>
-    ${error && html`<p class="problem"><${Words} text=${error} /></p>`}
+  return html`<section class="blocking" aria-label="Remaining tasks">
+    <h2>${tasks ? `Waiting for ${count(tasks, "task")}` : "No tasks remain: the worker can be shut down"}</h2>
+    ${error && html`<p class="problem"><${RichText} text=${error} /></p>`}
     <ul>${blocking.map((task) => html`<li key=${task.task}>
-      <a href=${to("task", { task: task.task })} title=${task.task}>${shortTask(task.task)}</a> <span>${why(task)}</span>
+      <a href=${linkTo("task", { task: task.task })} title=${task.task}>${shortTask(task.task)}</a> <span>${blockingReason(task)}</span>
     </li>`)}</ul>
-    ${tasks > blocking.length && html`<p class="hint">and ${count(tasks - blocking.length, "other")}</p>`}
+    ${tasks > blocking.length && html`<p class="hint">and ${count(tasks - blocking.length, "more task")}</p>`}
   </section>`;
 }
 
-function factsOf(node) {
+function propertiesOf(node) {
   const { worker, last_seen: seen, control, since, version } = node;
-  const known = worker ?? seen ?? {};
+  const info = worker ?? seen ?? {};
   const usage = worker?.usage ?? {};
   return [
-    ["Owner", known.owner && html`<a href=${to("node", { name: known.owner })}>${known.owner}</a>`],
-    ["Missing since", since && clock(since)],
+    ["Owner", info.owner && html`<a href=${linkTo("node", { name: info.owner })}>${info.owner}</a>`],
+    ["Missing since", since && formatTime(since)],
     ["CPU", worker && html`<${Gauge} percent=${usage.cpu_percent} />`],
     ["Memory", worker && html`<${Gauge} percent=${usage.memory_percent} />`],
     ["Load", worker && html`<${Gauge} percent=${usage.load_percent} />`],
     ["Disk", worker && html`<${Gauge} percent=${usage.disk_percent} />`],
-    ["Labels", html`<${Labels} text=${known.labels} />`],
-    ["Job classes", known.classes?.join(" ")],
+    ["Labels", html`<${Labels} text=${info.labels} />`],
+    ["Job classes", info.classes?.join(" ")],
     ["Control node", control && `${control.state ?? "unknown"}, weight ${control.weight}${control.zone && `, zone ${control.zone}`}`],
     ["Addresses", control?.addresses.join(" ")],
     ["Version", version],
@@ -110,16 +110,16 @@ const TASKS = COLUMNS.filter(({ name }) => name !== "Worker");
 
 export function Node({ query }) {
   const { name } = query;
-  const { value: node, error, again } = usePolled(addressOf("node", { name }));
-  const deed = useDeed(again);
-  const above = { name: "Nodes", to: to("nodes") };
-  if (!node) return html`<${Head} title=${name} above=${above} isName /><${Problem} error=${error} />`;
-  return html`<${Head} title=${name} above=${above} isName><${State} word=${node.state} /><//>
-    <${Actions} node=${node} deed=${deed} />
-    <${Outcome} deed=${deed} />
+  const { value: node, error, refresh } = usePolling(buildUrl("node", { name }));
+  const action = useAction(refresh);
+  const parent = { name: "Nodes", to: linkTo("nodes") };
+  if (!node) return html`<${PageHeader} title=${name} parent=${parent} isName /><${ErrorMessage} error=${error} />`;
+  return html`<${PageHeader} title=${name} parent=${parent} isName><${State} state=${node.state} /><//>
+    <${Actions} node=${node} action=${action} />
+    <${ActionResult} action=${action} />
     ${node.error && html`<p class="problem">${node.error}</p>`}
     ${node.worker && node.state !== "ready" && html`<${Blocking} name=${name} />`}
-    <${Facts} facts=${factsOf(node)} />
-    <${List} name="tasks" noun="task" page="node" query=${{ node: name, all: true }} place=${query} columns=${TASKS}
-      empty=${html`<p>It has no task. <code>phalanx task run ${name} -- PROGRAM</code> gives it one.</p>`} />`;
+    <${Properties} properties=${propertiesOf(node)} />
+    <${List} name="tasks" noun="task" page="node" query=${{ node: name, all: true }} params=${query} columns=${TASKS}
+      empty=${html`<p>No tasks. Start one with <code>phalanx task run ${name} -- PROGRAM</code>.</p>`} />`;
 }

@@ -1,12 +1,12 @@
-// All nodes of the cluster, missing ones too.
+// The Nodes page: all nodes of the cluster, including missing workers.
 
 import { html } from "../vendor/preact.js";
 import { Filter } from "../parts/filter.js";
 import { Gauge } from "../parts/gauge.js";
-import { Head } from "../parts/head.js";
+import { PageHeader } from "../parts/header.js";
 import { Labels } from "../parts/labels.js";
 import { List } from "../parts/list.js";
-import { to } from "../parts/place.js";
+import { linkTo } from "../parts/router.js";
 import { State } from "../parts/state.js";
 
 const FIELDS = [
@@ -15,24 +15,24 @@ const FIELDS = [
   { name: "owner", label: "Owner", hint: "control-1" },
 ];
 
-/** What is known of a node as a worker: now, or when it was seen last. */
-const known = ({ worker, last_seen: seen }) => worker ?? seen ?? {};
+/** Returns a node's worker data: the current data, or the last known data if the worker is missing. */
+const workerOf = ({ worker, last_seen: seen }) => worker ?? seen ?? {};
 
 const COLUMNS = [
-  { name: "Node", cell: ({ node, role }) => html`<a href=${to("node", { name: node })}>${node}</a>${role === "control" && html` <small>control</small>`}` },
-  { name: "State", cell: ({ state }) => html`<${State} word=${state} />` },
-  { name: "Tasks", numeric: true, cell: (row) => known(row).tasks ?? "" },
-  { name: "CPU", cell: (row) => html`<${Gauge} percent=${known(row).usage?.cpu_percent} />`, wide: true },
-  { name: "Memory", cell: (row) => html`<${Gauge} percent=${known(row).usage?.memory_percent} />`, wide: true },
-  { name: "Owner", cell: (row) => known(row).owner, wide: true },
-  { name: "Labels", cell: (row) => html`<${Labels} text=${known(row).labels} />`, wide: true },
+  { name: "Node", cell: ({ node, role }) => html`<a href=${linkTo("node", { name: node })}>${node}</a>${role === "control" && html` <small>control</small>`}` },
+  { name: "State", cell: ({ state }) => html`<${State} state=${state} />` },
+  { name: "Tasks", numeric: true, cell: (row) => workerOf(row).tasks ?? "" },
+  { name: "CPU", cell: (row) => html`<${Gauge} percent=${workerOf(row).usage?.cpu_percent} />`, wide: true },
+  { name: "Memory", cell: (row) => html`<${Gauge} percent=${workerOf(row).usage?.memory_percent} />`, wide: true },
+  { name: "Owner", cell: (row) => workerOf(row).owner, wide: true },
+  { name: "Labels", cell: (row) => html`<${Labels} text=${workerOf(row).labels} />`, wide: true },
 ];
 
-const EMPTY = html`<p>No node is like that. Take a condition away, or start a worker with <code>phalanx agent --role worker</code>.</p>`;
+const EMPTY = html`<p>No matching nodes. Remove a filter, or start a worker with <code>phalanx agent --role worker</code>.</p>`;
 
 export function Nodes({ query }) {
   const { where, status, owner } = query;
-  return html`<${Head} title="Nodes" />
+  return html`<${PageHeader} title="Nodes" />
     <${Filter} page="nodes" query=${query} fields=${FIELDS} />
-    <${List} name="nodes" noun="node" page="nodes" query=${{ where, status, owner }} place=${query} columns=${COLUMNS} empty=${EMPTY} />`;
+    <${List} name="nodes" noun="node" page="nodes" query=${{ where, status, owner }} params=${query} columns=${COLUMNS} empty=${EMPTY} />`;
 }

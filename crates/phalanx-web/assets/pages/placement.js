@@ -1,47 +1,47 @@
-// Where a task would run, and why not elsewhere.
+// The Placement page: where a task would be scheduled, and why each worker is or is not eligible.
 
 import { html } from "../vendor/preact.js";
-import { addressOf } from "../parts/api.js";
+import { buildUrl } from "../parts/api.js";
 import { Filter } from "../parts/filter.js";
-import { Head } from "../parts/head.js";
-import { to } from "../parts/place.js";
-import { usePolled } from "../parts/poll.js";
-import { Problem } from "../parts/problem.js";
+import { PageHeader } from "../parts/header.js";
+import { linkTo } from "../parts/router.js";
+import { usePolling } from "../parts/poll.js";
+import { ErrorMessage } from "../parts/error.js";
 import { ROWS_MAX } from "../parts/rows.js";
-import { Mark } from "../parts/state.js";
+import { StatusIcon } from "../parts/state.js";
 import { Table } from "../parts/table.js";
-import { visible } from "../parts/visible.js";
-import { count } from "../parts/words.js";
+import { escapeText } from "../parts/escape.js";
+import { count } from "../parts/format.js";
 
 const FIELDS = [
   { name: "where", label: "Labels", hint: "gpu && zone in (a, b) && !spot" },
   { name: "class", label: "Job class", hint: "process/1" },
-  { name: "prefer", label: "Better with", hint: "rack=7:50" },
-  { name: "near", label: "Beside an object", hint: "photos/cat.jpg" },
-  { name: "rank", label: "First comes", options: ["least-loaded", "pack", "weighted", "random"] },
+  { name: "prefer", label: "Affinity", hint: "rack=7:50" },
+  { name: "near", label: "Near object", hint: "photos/cat.jpg" },
+  { name: "rank", label: "Ranking", options: ["least-loaded", "pack", "weighted", "random"] },
 ];
 
 const COLUMNS = [
-  { name: "Worker", cell: ({ node }) => html`<a href=${to("node", { name: node })}>${node}</a>` },
-  { name: "Place", numeric: true, cell: ({ place }) => place ?? "" },
-  { name: "Verdict", cell: ({ place, words }) => html`<span class="verdict"><${Mark} kind=${place ? "good" : "rest"} />${words}</span>` },
+  { name: "Worker", cell: ({ node }) => html`<a href=${linkTo("node", { name: node })}>${node}</a>` },
+  { name: "Rank", numeric: true, cell: ({ place }) => place ?? "" },
+  { name: "Reason", cell: ({ place, words }) => html`<span class="verdict"><${StatusIcon} kind=${place ? "good" : "rest"} />${words}</span>` },
 ];
 
-function Answer({ answer }) {
-  const { chosen, never, workers, waiting } = answer;
-  return html`<p class="answer" role="status">${chosen
-      ? html`<${Mark} kind="good" /><span>The next task would run on <a href=${to("node", { name: chosen })}>${chosen}</a>.</span>`
-      : html`<${Mark} kind="bad" /><span>No worker matches: ${never}.</span>`}</p>
-    ${waiting.map(({ job, waits }) => html`<p key=${job}><a href=${to("job", { name: job })}>${job}</a> waits: ${visible(waits)}</p>`)}
-    <${Table} label="Workers, the best one first" columns=${COLUMNS} rows=${workers.slice(0, ROWS_MAX)} keyOf=${({ node }) => node}
-      empty=${html`<p>No worker is there. <code>phalanx agent --role worker</code> starts one.</p>`} />
-    ${workers.length > ROWS_MAX && html`<p class="hint">and ${count(workers.length - ROWS_MAX, "other")}: <code>phalanx task explain</code> shows them</p>`}`;
+function Explanation({ explanation }) {
+  const { chosen, never, workers, waiting } = explanation;
+  return html`<p class="explanation" role="status">${chosen
+      ? html`<${StatusIcon} kind="good" /><span>The next task would run on <a href=${linkTo("node", { name: chosen })}>${chosen}</a>.</span>`
+      : html`<${StatusIcon} kind="bad" /><span>No worker matches: ${never}.</span>`}</p>
+    ${waiting.map(({ job, waits }) => html`<p key=${job}><a href=${linkTo("job", { name: job })}>${job}</a> is waiting: ${escapeText(waits)}</p>`)}
+    <${Table} label="Workers by rank" columns=${COLUMNS} rows=${workers.slice(0, ROWS_MAX)} keyOf=${({ node }) => node}
+      empty=${html`<p>No workers. Start one with <code>phalanx agent --role worker</code>.</p>`} />
+    ${workers.length > ROWS_MAX && html`<p class="hint">and ${count(workers.length - ROWS_MAX, "more worker")}. Run <code>phalanx task explain</code> to list them.</p>`}`;
 }
 
 export function Placement({ query }) {
-  const { value: answer, error } = usePolled(addressOf("explain", query), 5);
-  return html`<${Head} title="Placement"><p class="hint">Where would a task run? Each worker says why, or why not.</p><//>
-    <${Filter} page="placement" query=${query} fields=${FIELDS} verb="Explain" />
-    <${Problem} error=${error?.status ? error : null} />
-    ${answer && !error?.status && html`<${Answer} answer=${answer} />`}`;
+  const { value: explanation, error } = usePolling(buildUrl("explain", query), 5);
+  return html`<${PageHeader} title="Placement"><p class="hint">Shows where a task would be scheduled, and why each worker is or is not eligible.</p><//>
+    <${Filter} page="placement" query=${query} fields=${FIELDS} submitLabel="Explain" />
+    <${ErrorMessage} error=${error?.status ? error : null} />
+    ${explanation && !error?.status && html`<${Explanation} explanation=${explanation} />`}`;
 }

@@ -1,14 +1,14 @@
-// What was found by the one who has made the record.
+// The Report page: the HTML report that is embedded in a recording.
 
 import { html, useEffect, useRef } from "../vendor/preact.js";
-import { Head } from "../parts/head.js";
-import { record } from "../parts/record.js";
+import { PageHeader } from "../parts/header.js";
+import { recording } from "../parts/recording.js";
 
 export function Report() {
-  const place = useRef(null);
+  const container = useRef(null);
   useEffect(() => {
-    // It has a style of its own, which ends here.
-    place.current.attachShadow({ mode: "open" }).innerHTML = record.report;
+    // The shadow root keeps the report's styles from affecting the dashboard.
+    container.current.attachShadow({ mode: "open" }).innerHTML = recording.report;
   }, []);
-  return html`<${Head} title="Report" /><div ref=${place}></div>`;
+  return html`<${PageHeader} title="Report" /><div ref=${container}></div>`;
 }

@@ -1,75 +1,75 @@
-// Asks the API, which is below the address of the page.
+// The HTTP API client. Request URLs are relative to the page's URL.
 
-import { tellConnection } from "./connection.js";
-import { record, recorded } from "./record.js";
+import { setConnectionState } from "./connection.js";
+import { recording, recordedResponse } from "./recording.js";
 import { token } from "./token.js";
 
-/** Why the API has not done what it was asked. `status` is 0 where no answer came. */
-export class Refusal extends Error {
-  constructor(words, status, code = null) {
-    super(words);
+/** A failed API request. `status` is the HTTP status, or 0 if there was no response. */
+export class ApiError extends Error {
+  constructor(message, status, code = null) {
+    super(message);
     this.status = status;
     this.code = code;
   }
 }
 
-/** A proxy says so in place of the API. */
-const AWAY = [502, 503, 504];
+/** The statuses that a reverse proxy returns when it cannot reach the API. */
+const GATEWAY_ERRORS = [502, 503, 504];
 
-/** `path` with its query. A value that is a list is there several times; an empty one is left out. */
-export function addressOf(path, values = {}) {
+/** Returns `path` with a query string. An array value repeats its key, and empty values are omitted. */
+export function buildUrl(path, values = {}) {
   const query = new URLSearchParams();
   for (const [key, value] of Object.entries(values)) {
-    for (const one of Array.isArray(value) ? value : [value]) {
-      if (one !== undefined && one !== null && one !== "") query.append(key, one);
+    for (const item of Array.isArray(value) ? value : [value]) {
+      if (item !== undefined && item !== null && item !== "") query.append(key, item);
     }
   }
   const text = query.toString();
   return text ? `${path}?${text}` : path;
 }
 
-async function refusal(response) {
+async function errorFrom(response) {
   const body = await response.text();
   try {
     const { error, code } = JSON.parse(body);
-    return new Refusal(error, response.status, code);
+    return new ApiError(error, response.status, code);
   } catch {
-    return new Refusal(body.slice(0, 500) || response.statusText, response.status);
+    return new ApiError(body.slice(0, 500) || response.statusText, response.status);
   }
 }
 
-/** The same from a record of the cluster. */
-function openRecord(address, { method = "GET" }) {
-  const text = method === "GET" ? recorded(address) : undefined;
-  if (text === undefined) throw new Refusal("This page is a record of the cluster, and has no answer to this.", 404);
+/** Serves a request from the embedded recording instead of the API. */
+function openRecording(url, { method = "GET" }) {
+  const text = method === "GET" ? recordedResponse(url) : undefined;
+  if (text === undefined) throw new ApiError("This data is not included in the recording.", 404);
   return new Response(text);
 }
 
-/** Opens an address, and throws a `Refusal` unless it succeeds. */
-export async function open(address, options = {}) {
-  if (record) return openRecord(address, options);
+/** Sends a request and returns the response. Throws an `ApiError` if the request fails. */
+export async function open(url, options = {}) {
+  if (recording) return openRecording(url, options);
   const headers = { ...options.headers };
   if (token()) headers.Authorization = `Bearer ${token()}`;
   let response;
   try {
-    response = await fetch(`v1/${address}`, { ...options, headers, cache: "no-store" });
+    response = await fetch(`v1/${url}`, { ...options, headers, cache: "no-store" });
   } catch (error) {
     if (options.signal?.aborted) throw error;
-    tellConnection("away");
-    throw new Refusal("The API does not answer.", 0);
+    setConnectionState("offline");
+    throw new ApiError("Cannot reach the API.", 0);
   }
-  const isAway = AWAY.includes(response.status) && !response.headers.get("content-type")?.includes("json");
-  tellConnection(isAway ? "away" : response.status === 401 ? "locked" : "connected");
-  if (!response.ok) throw await refusal(response);
+  const isOffline = GATEWAY_ERRORS.includes(response.status) && !response.headers.get("content-type")?.includes("json");
+  setConnectionState(isOffline ? "offline" : response.status === 401 ? "unauthorized" : "connected");
+  if (!response.ok) throw await errorFrom(response);
   return response;
 }
 
-export async function ask(address, options) {
-  const response = await open(address, options);
+export async function fetchJson(url, options) {
+  const response = await open(url, options);
   return response.status === 204 ? null : response.json();
 }
 
-/** Changes something, and gives what came of it. */
-export function change(path, values, { method = "POST", body } = {}) {
-  return ask(addressOf(path, values), { method, body });
+/** Sends a request that changes the cluster, and returns the parsed response. */
+export function mutate(path, values, { method = "POST", body } = {}) {
+  return fetchJson(buildUrl(path, values), { method, body });
 }

@@ -1,21 +1,21 @@
-// Whether the API answers this tab. What asks it says so here, and the page shows it in one place.
+// The state of this tab's connection to the API. Every request updates it, and the layout displays it.
 
 import { useEffect, useState } from "../vendor/preact.js";
 
-/** `connected`, `away`: no answer comes, or `locked`: the API wants a token. */
-let now = { is: "connected", since: Date.now() };
+/** The current state: `connected`, `offline` (no response) or `unauthorized` (a valid token is required). */
+let current = { state: "connected", since: Date.now() };
 const listeners = new Set();
 
-export function tellConnection(is) {
-  if (now.is === is) return;
-  now = { is, since: Date.now() };
-  for (const listener of listeners) listener(now);
+export function setConnectionState(state) {
+  if (current.state === state) return;
+  current = { state, since: Date.now() };
+  for (const listener of listeners) listener(current);
 }
 
 export function useConnection() {
-  const [connection, setConnection] = useState(now);
+  const [connection, setConnection] = useState(current);
   useEffect(() => {
-    setConnection(now);
+    setConnection(current);
     listeners.add(setConnection);
     return () => listeners.delete(setConnection);
   }, []);

@@ -1,58 +1,58 @@
-// What has happened, in words.
+// Formats cluster events and renders them as a list.
 
 import { html } from "../vendor/preact.js";
-import { Mark, kindOf } from "./state.js";
-import { visible } from "./visible.js";
-import { clock, count } from "./words.js";
+import { StatusIcon, kindOf } from "./state.js";
+import { escapeText } from "./escape.js";
+import { attemptName, formatTime, count, instanceName } from "./format.js";
 
-const attempt = ({ job, name, attempt: number }) => `${job} ${name}, attempt ${number}`;
+const attempt = ({ job, name, attempt: number }) => `${instanceName(job, name)} attempt ${number}`;
 
 const task = ({ task, class: kind, instance }) => (instance ? attempt(instance) : `${task} (${kind})`);
 
-const WORDS = {
-  joined: ({ node, address }) => `${node} has joined${address ? ` from ${address}` : ""}`,
+const FORMATTERS = {
+  joined: ({ node, address }) => `${node} joined${address ? ` from ${address}` : ""}`,
   up: ({ node }) => `${node} is up`,
-  suspect: ({ node }) => `${node} does not answer for the moment`,
+  suspect: ({ node }) => `${node} is suspected of failure`,
   down: ({ node }) => `${node} is down`,
-  left: ({ node }) => `${node} has left`,
+  left: ({ node }) => `${node} left`,
   removed: ({ node }) => `${node} was removed`,
   expelled: () => "this node was removed from the cluster",
-  "partition-occurred": () => "this node sees no majority of the control nodes",
-  "partition-healed": () => "this node sees a majority again",
-  "partition-suspected": ({ away }) => `${away.join(", ")} went down together: the network to them is probably cut`,
-  "partition-ended": () => "all of them are back, or were removed",
-  "roster-updated": ({ version }) => `the roster has version ${version}`,
+  "partition-occurred": () => "this node cannot reach a majority of the control nodes",
+  "partition-healed": () => "this node can reach a majority again",
+  "partition-suspected": ({ away }) => `${away.join(", ")} went down together: probable network partition`,
+  "partition-ended": () => "the suspected partition ended: its nodes returned or were removed",
+  "roster-updated": ({ version }) => `roster updated to version ${version}`,
   worker: ({ node, status }) => `${node} is ${status.replace("-", " ")}`,
-  labelled: ({ node }) => `${node} has new labels`,
-  redelivered: ({ count: many }) => `${count(many, "event")} of tasks came twice and were dropped`,
+  labelled: ({ node }) => `the labels of ${node} changed`,
+  redelivered: ({ count: total }) => `dropped ${count(total, "duplicate task event")}`,
   "mass-failure": ({ lost, known }) => `${lost} of ${known} workers were lost at once`,
-  "mass-failure-ended": () => "most of the lost workers are back, or forgotten",
+  "mass-failure-ended": () => "the mass failure ended: most lost workers returned or were forgotten",
   user: ({ from, name, payload }) => `${from}: ${name} ${payload ?? "(bytes)"}`,
-  missed: ({ count: many }) => `${count(many, "event")} are not remembered any more`,
-  gap: () => "some events before this are not known here",
-  job: ({ job, attempt: tag, node, what, reason }) => `${tag ?? job} ${what}${node ? ` on ${node}` : ""}${reason ? `: ${reason}` : ""}`,
-  "task-started": (event) => `${event.node} runs ${task(event)}`,
+  missed: ({ count: total }) => `missed ${count(total, "event")} that the node no longer retains`,
+  gap: () => "some earlier events are not available on this node",
+  job: ({ job, attempt: tag, node, what, reason }) => `${attemptName(tag ?? job)} ${what}${node ? ` on ${node}` : ""}${reason ? `: ${reason}` : ""}`,
+  "task-started": (event) => `${event.node} started ${task(event)}`,
   "task-stopped": (event) => `${event.node} ran ${task(event)}: ${event.state}, ${event.reason}`,
 };
 
 const BAD = ["down", "expelled", "partition-occurred", "partition-suspected", "mass-failure"];
 
-/** How grave an event is, as a state is. */
+/** Returns an event's severity, using the same kinds as `kindOf` does for states. */
 export function kindOfEvent({ event, status, state, what }) {
   if (BAD.includes(event)) return "bad";
   return kindOf(status ?? state ?? what ?? (event === "up" ? "ready" : ""));
 }
 
-export const wordsOf = (event) => visible(WORDS[event.event]?.(event) ?? event.event);
+export const formatEvent = (event) => escapeText(FORMATTERS[event.event]?.(event) ?? event.event);
 
-/** Several nodes number their own events. */
+/** Returns a unique key for an event. Each node numbers its events independently, so the key includes the node. */
 export const keyOfEvent = ({ told_by: by, number }) => `${by}/${number}`;
 
 export function Events({ events, empty }) {
   if (!events.length) return html`<p class="none">${empty}</p>`;
   return html`<ol class="events">
     ${events.map((event) => html`<li key=${keyOfEvent(event)}>
-      <time datetime=${event.time}>${clock(event.time)}</time><${Mark} kind=${kindOfEvent(event)} /><span>${wordsOf(event)}</span>
+      <time datetime=${event.time}>${formatTime(event.time)}</time><${StatusIcon} kind=${kindOfEvent(event)} /><span>${formatEvent(event)}</span>
     </li>`)}
   </ol>`;
 }

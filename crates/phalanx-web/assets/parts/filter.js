@@ -1,14 +1,14 @@
-// What narrows a list down. It stands in the address, so that a link leads to the same rows.
+// The filter form of a list. Its values are stored in the URL, so that a filtered view can be shared.
 
 import { html, useEffect, useRef } from "../vendor/preact.js";
-import { go } from "./place.js";
-import { record } from "./record.js";
+import { navigate } from "./router.js";
+import { recording } from "./recording.js";
 
 function Options({ options }) {
   return html`<option value="">any</option>${options.map((option) => html`<option key=${option} value=${option}>${option}</option>`)}`;
 }
 
-/** What stands in the field is the person's; a link to this page may replace it. */
+/** Renders an uncontrolled field, which keeps the user's input until the value in the URL changes. */
 function Field({ field: { name, label, hint, options, isCheck }, value = "" }) {
   const input = useRef(null);
   useEffect(() => {
@@ -22,18 +22,18 @@ function Field({ field: { name, label, hint, options, isCheck }, value = "" }) {
   </label>`;
 }
 
-/** Chosen values count at once, typed ones when they are sent. */
-export function Filter({ page, query, fields, verb = "Filter" }) {
-  // The cluster filters.
-  if (record) return null;
-  const send = (form) => go(page, Object.fromEntries(new FormData(form)), { refines: true });
+/** Renders the form. Selects and checkboxes apply immediately, and text fields on submit. */
+export function Filter({ page, query, fields, submitLabel = "Filter" }) {
+  // Filtering needs a live cluster.
+  if (recording) return null;
+  const send = (form) => navigate(page, Object.fromEntries(new FormData(form)), { replace: true });
   const submit = (event) => {
     event.preventDefault();
     send(event.currentTarget);
   };
-  const turn = (event) => event.target.matches("select, [type=checkbox]") && send(event.currentTarget);
-  return html`<form class="filter" role="search" onSubmit=${submit} onChange=${turn}>
+  const applyChoice = (event) => event.target.matches("select, [type=checkbox]") && send(event.currentTarget);
+  return html`<form class="filter" role="search" onSubmit=${submit} onChange=${applyChoice}>
     ${fields.map((field) => html`<${Field} key=${field.name} field=${field} value=${query[field.name]} />`)}
-    <button>${verb}</button>
+    <button>${submitLabel}</button>
   </form>`;
 }

@@ -1,8 +1,8 @@
-// How full something is, as a bar with its number.
+// A utilization bar with its percentage.
 
 import { html } from "../vendor/preact.js";
 
-/** From here on a bar is marked: a worker that is so full gets new tasks last. */
+/** The percentage from which the bar is highlighted. A worker this busy is the last to get new tasks. */
 const FULL = 90;
 
 export function Gauge({ percent }) {

@@ -1,9 +1,9 @@
-// The labels of a node. Each leads to the nodes that have it too.
+// A node's labels, each linked to the list of nodes that have it.
 
 import { html } from "../vendor/preact.js";
-import { to } from "./place.js";
+import { linkTo } from "./router.js";
 
-/** `core;group=a, gpu` has the labels `core`, `group=a` and `gpu`. An item whose key has its name is told once. */
+/** Splits a label string: `core;group=a, gpu` yields `core`, `group=a` and `gpu`, and `zone;zone=a` yields only `zone=a`. */
 export function labelsOf(text) {
   const items = (text || "").split(",").map((item) => item.trim()).filter(Boolean);
   return items.flatMap((item) => {
@@ -16,6 +16,6 @@ export function Labels({ text }) {
   const labels = labelsOf(text);
   if (!labels.length) return html`<span class="none">none</span>`;
   return html`<ul class="labels">
-    ${labels.map((label) => html`<li key=${label}><a href=${to("nodes", { where: label })} title="Nodes with ${label}">${label}</a></li>`)}
+    ${labels.map((label) => html`<li key=${label}><a href=${linkTo("nodes", { where: label })} title="Nodes with ${label}">${label}</a></li>`)}
   </ul>`;
 }

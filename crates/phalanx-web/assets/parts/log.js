@@ -1,62 +1,63 @@
-// What a program writes. The view follows it only while it is at its end.
+// A task's live log. The view follows new output only while it is scrolled to the bottom.
 
 import { html, useEffect, useLayoutEffect, useRef, useState } from "../vendor/preact.js";
-import { addressOf } from "./api.js";
-import { Problem } from "./problem.js";
+import { buildUrl } from "./api.js";
+import { ErrorMessage } from "./error.js";
 import { follow } from "./stream.js";
-import { visible } from "./visible.js";
+import { escapeText } from "./escape.js";
+import { count } from "./format.js";
 
-/** How many characters are kept here: the newest ones. */
+/** The maximum number of characters to keep. The oldest output is dropped first. */
 const LENGTH_MAX = 400_000;
 
-/** How long a piece grows before the next one begins: only the last one is drawn anew. */
-const PIECE_LENGTH = 8_000;
+/** The length at which a new chunk starts. Only the last chunk is re-rendered when output arrives. */
+const CHUNK_LENGTH = 8_000;
 
-const NONE = { pieces: [], length: 0, next: 0, isCut: false, end: "" };
+const EMPTY = { chunks: [], length: 0, next: 0, isTruncated: false, end: "" };
 
-function pieceOf({ stream, text, hex, gap }) {
-  if (!gap) return { kind: stream, text: visible(text ?? `(bytes ${hex})`) };
-  const why = gap.reason === "disk" ? "the worker's disk did not take them" : "newer output has taken their room";
-  return { kind: "gap", text: `\n${gap.to - gap.from} bytes are missing: ${why}\n` };
+function chunkOf({ stream, text, hex, gap }) {
+  if (!gap) return { kind: stream, text: escapeText(text ?? `(bytes ${hex})`) };
+  const reason = gap.reason === "disk" ? "the worker could not write to its disk" : "overwritten by newer output";
+  return { kind: "gap", text: `\n${count(gap.to - gap.from, "byte")} missing: ${reason}\n` };
 }
 
-/** Takes in some output, and lets the oldest go. */
-function add(log, told) {
-  if (told.exit) {
-    const { code, signal } = told.exit;
-    return { ...log, end: signal ? `The program was ended by signal ${signal}.` : `The program has ended with code ${code}.` };
+/** Returns the log with a message appended, dropping the oldest chunks beyond `LENGTH_MAX`. */
+function append(log, message) {
+  if (message.exit) {
+    const { code, signal } = message.exit;
+    return { ...log, end: signal ? `The program was terminated by signal ${signal}.` : `The program exited with code ${code}.` };
   }
-  const { kind, text } = pieceOf(told);
-  const pieces = [...log.pieces];
-  const last = pieces.at(-1);
-  if (last?.kind === kind && last.text.length < PIECE_LENGTH) pieces[pieces.length - 1] = { ...last, text: last.text + text };
-  else pieces.push({ id: log.next, kind, text });
+  const { kind, text } = chunkOf(message);
+  const chunks = [...log.chunks];
+  const last = chunks.at(-1);
+  if (last?.kind === kind && last.text.length < CHUNK_LENGTH) chunks[chunks.length - 1] = { ...last, text: last.text + text };
+  else chunks.push({ id: log.next, kind, text });
   let length = log.length + text.length;
-  while (length > LENGTH_MAX && pieces.length > 1) length -= pieces.shift().text.length;
-  return { ...log, pieces, length, next: log.next + 1, isCut: log.isCut || length < log.length };
+  while (length > LENGTH_MAX && chunks.length > 1) length -= chunks.shift().text.length;
+  return { ...log, chunks, length, next: log.next + 1, isTruncated: log.isTruncated || length < log.length };
 }
 
-/** Where the log goes on after a piece: offsets count bytes. */
-function behind({ offset, text, hex, gap }) {
+/** Returns the byte offset at which the log continues after this message. */
+function nextOffset({ offset, text, hex, gap }) {
   if (gap) return gap.to;
   return offset + (text === null ? hex.length / 2 : new TextEncoder().encode(text).length);
 }
 
 function useLog(task) {
-  const [log, setLog] = useState(NONE);
+  const [log, setLog] = useState(EMPTY);
   const [error, setError] = useState(null);
   useEffect(() => {
     let since = 0;
     let hasEnded = false;
-    const hear = (event, told) => {
+    const onMessage = (event, message) => {
       setError(null);
-      if (told.exit) hasEnded = true;
-      else since = behind(told);
-      setLog((last) => add(last, told));
+      if (message.exit) hasEnded = true;
+      else since = nextOffset(message);
+      setLog((last) => append(last, message));
     };
-    const address = () => addressOf("task/log", { task, follow: true, since: since || "" });
-    setLog(NONE);
-    return follow({ address, hear, fail: setError, end: () => hasEnded });
+    const address = () => buildUrl("task/log", { task, follow: true, since: since || "" });
+    setLog(EMPTY);
+    return follow({ address, onMessage, onError: setError, isFinished: () => hasEnded });
   }, [task]);
   return { ...log, error };
 }
@@ -70,18 +71,18 @@ export function Log({ task }) {
   };
   useLayoutEffect(() => {
     if (isAtEnd) toEnd();
-  }, [log.pieces, log.end]);
+  }, [log.chunks, log.end]);
   const scrolled = ({ currentTarget: { scrollTop, scrollHeight, clientHeight } }) =>
     setAtEnd(scrollHeight - scrollTop - clientHeight < 8);
   return html`<section class="log" aria-label="Log">
     <h2>Log</h2>
-    <${Problem} error=${log.error?.status ? log.error : null} />
-    ${log.isCut && html`<p class="hint">This is the newest part. <code>phalanx task logs ${task}</code> shows all that the worker keeps.</p>`}
-    <pre ref=${view} tabindex="0" role="log" aria-label="What the program writes" onScroll=${scrolled}>
-      ${log.pieces.map((piece) => html`<span key=${piece.id} class=${piece.kind}>${piece.text}</span>`)}
-      ${!log.pieces.length && html`<span class="none">${log.end ? "It has written nothing." : "It has written nothing yet."}</span>`}
+    <${ErrorMessage} error=${log.error?.status ? log.error : null} />
+    ${log.isTruncated && html`<p class="hint">Older output is truncated. Run <code>phalanx task logs ${task}</code> to see everything that the worker has retained.</p>`}
+    <pre ref=${view} tabindex="0" role="log" aria-label="Program output" onScroll=${scrolled}>
+      ${log.chunks.map((chunk) => html`<span key=${chunk.id} class=${chunk.kind}>${chunk.text}</span>`)}
+      ${!log.chunks.length && html`<span class="none">${log.end ? "No output." : "No output yet."}</span>`}
     </pre>
-    <p class="under">${log.end || (isAtEnd ? "New lines come as they are written." : "New lines come below.")}
-      ${!isAtEnd && html` <button onClick=${toEnd}>Go to the end</button>`}</p>
+    <p class="under">${log.end || (isAtEnd ? "Following new output." : "Auto-scroll is paused.")}
+      ${!isAtEnd && html` <button onClick=${toEnd}>Scroll to bottom</button>`}</p>
   </section>`;
 }

@@ -1,48 +1,48 @@
-// What the API answers, asked again and again while the tab is looked at.
+// Polls an API endpoint while the tab is visible.
 
 import { useEffect, useRef, useState } from "../vendor/preact.js";
-import { ask } from "./api.js";
-import { record } from "./record.js";
+import { fetchJson } from "./api.js";
+import { recording } from "./recording.js";
 
-/** Asks until `end` is called. `tell` gets a function from the last answer to the next one. */
-function poll(address, seconds, tell) {
+/** Polls `url` until `end` is called. `update` receives a function that maps the previous result to the new one. */
+function poll(url, seconds, update) {
   let timer = 0;
   let request = new AbortController();
   const stop = () => {
     clearTimeout(timer);
     request.abort();
   };
-  const look = async () => {
+  const refresh = async () => {
     stop();
     const { signal } = (request = new AbortController());
     try {
-      const value = await ask(address, { signal });
-      if (!signal.aborted) tell(() => ({ value, error: null }));
+      const value = await fetchJson(url, { signal });
+      if (!signal.aborted) update(() => ({ value, error: null }));
     } catch (error) {
-      // What was known stays on the page.
-      if (!signal.aborted) tell((last) => ({ value: last.value, error }));
+      // Keep showing the last successful response.
+      if (!signal.aborted) update((last) => ({ value: last.value, error }));
     }
-    if (!signal.aborted && seconds && !record) timer = setTimeout(look, seconds * 1000);
+    if (!signal.aborted && seconds && !recording) timer = setTimeout(refresh, seconds * 1000);
   };
-  const turn = () => (document.hidden ? stop() : look());
-  document.addEventListener("visibilitychange", turn);
-  turn();
+  const onVisibilityChange = () => (document.hidden ? stop() : refresh());
+  document.addEventListener("visibilitychange", onVisibilityChange);
+  onVisibilityChange();
   const end = () => {
-    document.removeEventListener("visibilitychange", turn);
+    document.removeEventListener("visibilitychange", onVisibilityChange);
     stop();
   };
-  return { look, end };
+  return { refresh, end };
 }
 
-/** `{value, error, again}` of an address; without an address it asks nothing. */
-export function usePolled(address, seconds = 3) {
-  const [answer, setAnswer] = useState({ value: null, error: null });
+/** Polls `url` and returns `{value, error, refresh}`. Sends no requests if `url` is null. */
+export function usePolling(url, seconds = 3) {
+  const [result, setResult] = useState({ value: null, error: null });
   const polling = useRef(null);
   useEffect(() => {
-    setAnswer({ value: null, error: null });
-    if (!address) return undefined;
-    polling.current = poll(address, seconds, setAnswer);
+    setResult({ value: null, error: null });
+    if (!url) return undefined;
+    polling.current = poll(url, seconds, setResult);
     return polling.current.end;
-  }, [address, seconds]);
-  return { ...answer, again: () => polling.current?.look() };
+  }, [url, seconds]);
+  return { ...result, refresh: () => polling.current?.refresh() };
 }

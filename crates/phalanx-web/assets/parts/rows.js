@@ -1,86 +1,84 @@
-// The rows of a list. What changes in a row is seen at once; rows come and go only while nobody reads.
+// The live rows of a list. Changes within a row appear immediately, but rows are added and removed only while the user is not
+// reading.
 
 import { useEffect, useRef, useState } from "../vendor/preact.js";
-import { addressOf } from "./api.js";
+import { buildUrl } from "./api.js";
 import { follow } from "./stream.js";
 
-/** How many rows a page has: a browser draws them anew in some milliseconds. */
+/** The number of rows per page, which a browser can re-render in a few milliseconds. */
 export const ROWS_MAX = 100;
 
-/** What names a row of each list. */
+/** The field that identifies a row in each list. */
 const KEYS = { nodes: "node", tasks: "task", jobs: "name" };
 
-const NONE = { shown: [], fresh: new Map(), gone: new Set(), total: null, isLoaded: false, error: null };
+const EMPTY = { shown: [], added: new Map(), removed: new Set(), total: null, isLoaded: false, error: null };
 
-/** A task's number counts as a number, so that #10 comes behind #9; all else is in the order of its letters. */
-function order(one, other) {
-  const [[, left, first], [, right, second]] = [one, other].map((key) => /^(.*?)(?:#(\d+))?$/s.exec(key));
+/** Compares row keys as strings, except for a trailing task number, so that #10 sorts after #9. */
+function compareKeys(a, b) {
+  const [[, left, first], [, right, second]] = [a, b].map((key) => /^(.*?)(?:#(\d+))?$/s.exec(key));
   if (left !== right) return left < right ? -1 : 1;
   return Number(first ?? 0) - Number(second ?? 0);
 }
 
-/** Takes in rows. `isWhole`: those that are not among them are gone. */
-function hear(list, key, rows, isWhole) {
-  const told = new Map(rows.map((row) => [row[key], row]));
+/** Merges received rows into the list. If `isSnapshot` is set, displayed rows that are not among them are marked as removed. */
+function merge(list, key, rows, isSnapshot) {
+  const received = new Map(rows.map((row) => [row[key], row]));
   if (!list.isLoaded) return { ...list, shown: rows.slice(0, ROWS_MAX), isLoaded: true, error: null };
-  const gone = new Set(isWhole ? list.shown.map((row) => row[key]) : list.gone);
-  const fresh = new Map(isWhole ? [] : list.fresh);
+  const removed = new Set(isSnapshot ? list.shown.map((row) => row[key]) : list.removed);
+  const added = new Map(isSnapshot ? [] : list.added);
   const isShown = new Set(list.shown.map((row) => row[key]));
-  for (const [name, row] of told) {
-    gone.delete(name);
-    if (!isShown.has(name)) fresh.set(name, row);
+  for (const [name, row] of received) {
+    removed.delete(name);
+    if (!isShown.has(name)) added.set(name, row);
   }
-  return { ...list, shown: list.shown.map((row) => told.get(row[key]) ?? row), fresh, gone, error: null };
+  return { ...list, shown: list.shown.map((row) => received.get(row[key]) ?? row), added, removed, error: null };
 }
 
-function drop(list, key, names) {
-  const fresh = new Map(list.fresh);
-  names.forEach((name) => fresh.delete(name));
+function markRemoved(list, key, names) {
+  const added = new Map(list.added);
+  names.forEach((name) => added.delete(name));
   const isShown = new Set(list.shown.map((row) => row[key]));
-  return { ...list, fresh, gone: new Set([...list.gone, ...names.filter((name) => isShown.has(name))]) };
+  return { ...list, added, removed: new Set([...list.removed, ...names.filter((name) => isShown.has(name))]) };
 }
 
-/** Lets new rows in and those out that are gone. */
-function settle(list, key) {
-  if (!list.fresh.size && !list.gone.size) return list;
-  const left = list.shown.filter((row) => !list.gone.has(row[key]));
-  const shown = [...left, ...list.fresh.values()].sort((one, other) => order(one[key], other[key]));
-  return { ...list, shown: shown.slice(0, ROWS_MAX), fresh: new Map(), gone: new Set() };
+/** Applies the pending additions and removals to the displayed rows. */
+function applyPending(list, key) {
+  if (!list.added.size && !list.removed.size) return list;
+  const left = list.shown.filter((row) => !list.removed.has(row[key]));
+  const shown = [...left, ...list.added.values()].sort((a, b) => compareKeys(a[key], b[key]));
+  return { ...list, shown: shown.slice(0, ROWS_MAX), added: new Map(), removed: new Set() };
 }
 
-/**
- * The rows of a page of a list, as they change. `isRead()` says whether the table is being read: then rows stay where they
- * are until `settle` is called.
- */
-export function useRows(name, query, isRead) {
+/** Returns the live rows of one page of a list. While `isReading()` returns true, rows stay in place until `applyPending` is called. */
+export function useRows(name, query, isReading) {
   const key = KEYS[name];
-  const [list, setList] = useState(NONE);
-  const address = addressOf("watch", { list: name, ...query, limit: ROWS_MAX });
-  const reads = useRef(isRead);
-  reads.current = isRead;
+  const [list, setList] = useState(EMPTY);
+  const address = buildUrl("watch", { list: name, ...query, limit: ROWS_MAX });
+  const isReadingRef = useRef(isReading);
+  isReadingRef.current = isReading;
   useEffect(() => {
-    setList({ ...NONE, address });
-    let isWhole = true;
-    const take = (change) => setList((last) => {
+    setList({ ...EMPTY, address });
+    let isSnapshot = true;
+    const update = (change) => setList((last) => {
       const next = change(last);
-      return reads.current() ? next : settle(next, key);
+      return isReadingRef.current() ? next : applyPending(next, key);
     });
-    const told = {
+    const handlers = {
       rows: (rows) => {
-        const whole = isWhole;
-        isWhole = false;
-        take((last) => hear(last, key, rows, whole));
+        const wasSnapshot = isSnapshot;
+        isSnapshot = false;
+        update((last) => merge(last, key, rows, wasSnapshot));
       },
-      gone: (names) => take((last) => drop(last, key, names)),
-      total: (total) => take((last) => ({ ...last, total })),
+      gone: (names) => update((last) => markRemoved(last, key, names)),
+      total: (total) => update((last) => ({ ...last, total })),
     };
     return follow({
       address: () => address,
-      begin: () => (isWhole = true),
-      hear: (event, data) => told[event]?.(data),
-      fail: (error) => setList((last) => ({ ...last, error })),
+      onOpen: () => (isSnapshot = true),
+      onMessage: (event, data) => handlers[event]?.(data),
+      onError: (error) => setList((last) => ({ ...last, error })),
     });
   }, [address]);
-  // What is known of another page is not shown as this one.
-  return { ...(list.address === address ? list : NONE), key, settle: () => setList((last) => settle(last, key)) };
+  // Do not show rows that were loaded for a different URL.
+  return { ...(list.address === address ? list : EMPTY), key, applyPending: () => setList((last) => applyPending(last, key)) };
 }

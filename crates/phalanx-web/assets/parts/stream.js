@@ -1,12 +1,12 @@
-// A server-sent stream. It is read by `fetch`, since an `EventSource` sends no token.
+// A client for server-sent events. It uses `fetch` because `EventSource` cannot send the token.
 
-import { Refusal, open } from "./api.js";
-import { record } from "./record.js";
+import { ApiError, open } from "./api.js";
+import { recording } from "./recording.js";
 
-const PAUSE_FIRST = 1_000;
-const PAUSE_MAX = 15_000;
+const BACKOFF_INITIAL = 1_000;
+const BACKOFF_MAX = 15_000;
 
-/** Gives `{event, data}` for each message of a response. */
+/** Yields `{event, data}` for each message in the response. */
 async function* messages(response) {
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   let text = "";
@@ -14,11 +14,11 @@ async function* messages(response) {
     const { done, value } = await reader.read();
     if (done) return;
     text += value;
-    const parts = text.split(/\r?\n\r?\n/);
-    text = parts.pop();
-    for (const part of parts) {
+    const blocks = text.split(/\r?\n\r?\n/);
+    text = blocks.pop();
+    for (const block of blocks) {
       const message = { event: "message", data: "" };
-      for (const line of part.split(/\r?\n/)) {
+      for (const line of block.split(/\r?\n/)) {
         const [, field, rest] = /^(event|data): ?(.*)$/.exec(line) ?? [];
         if (field === "event") message.event = rest;
         if (field === "data") message.data += message.data ? `\n${rest}` : rest;
@@ -29,17 +29,18 @@ async function* messages(response) {
 }
 
 /**
- * Reads a stream while the tab is looked at, and opens it again when it breaks. A page opens one at most: browsers have
- * six connections for a server, and all tabs share them.
+ * Reads a stream while the tab is visible, and reconnects with backoff. Returns a function that closes the stream.
  *
- * `address()` is asked at each opening, `begin()` told of it, `hear(event, data)` of each message, `fail(error)` why it is
- * not open. `end()` says whether a stream that has come to its end is over for good.
+ * A page should open at most one stream: browsers allow six connections per server, shared by all tabs.
+ *
+ * `address()` returns the URL for each connection. `onOpen()`, `onMessage(event, data)` and `onError(error)` report progress.
+ * When the server ends the stream, `isFinished()` returns whether to stop instead of reconnecting.
  */
-export function follow({ address, begin = () => {}, hear, fail = () => {}, end = () => false }) {
+export function follow({ address, onOpen = () => {}, onMessage, onError = () => {}, isFinished = () => false }) {
   let request = new AbortController();
   let timer = 0;
-  let pause = PAUSE_FIRST;
-  let isOver = false;
+  let backoff = BACKOFF_INITIAL;
+  let isClosed = false;
   const stop = () => {
     clearTimeout(timer);
     request.abort();
@@ -49,30 +50,30 @@ export function follow({ address, begin = () => {}, hear, fail = () => {}, end =
     const { signal } = (request = new AbortController());
     try {
       const response = await open(address(), { signal, headers: { Accept: "text/event-stream" } });
-      begin();
+      onOpen();
       for await (const { event, data } of messages(response)) {
         if (signal.aborted) return;
-        // The server's last word where it cannot go on.
-        if (event === "error") throw new Refusal(data.error, 500, data.code);
-        pause = PAUSE_FIRST;
-        hear(event, data);
+        // The server sends an `error` event before it aborts the stream.
+        if (event === "error") throw new ApiError(data.error, 500, data.code);
+        backoff = BACKOFF_INITIAL;
+        onMessage(event, data);
       }
-      isOver = end() || record !== null;
+      isClosed = isFinished() || recording !== null;
     } catch (error) {
       if (signal.aborted) return;
-      fail(error);
-      // A request that is wrong stays wrong.
-      isOver = error.status >= 400 && error.status < 500 && error.status !== 401;
+      onError(error);
+      // Retrying does not fix a client error, except for 401.
+      isClosed = error.status >= 400 && error.status < 500 && error.status !== 401;
     }
-    if (isOver || signal.aborted) return;
-    timer = setTimeout(read, pause);
-    pause = Math.min(2 * pause, PAUSE_MAX);
+    if (isClosed || signal.aborted) return;
+    timer = setTimeout(read, backoff);
+    backoff = Math.min(2 * backoff, BACKOFF_MAX);
   };
-  const turn = () => (document.hidden || isOver ? stop() : read());
-  document.addEventListener("visibilitychange", turn);
-  turn();
+  const onVisibilityChange = () => (document.hidden || isClosed ? stop() : read());
+  document.addEventListener("visibilitychange", onVisibilityChange);
+  onVisibilityChange();
   return () => {
-    document.removeEventListener("visibilitychange", turn);
+    document.removeEventListener("visibilitychange", onVisibilityChange);
     stop();
   };
 }

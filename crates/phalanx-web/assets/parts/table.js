@@ -1,28 +1,31 @@
-// A table. A column has a `name`, the `cell` of a row, and may be `wide`: then narrow windows leave it out.
+// A table. Each column has a `name` and a `cell` function that renders a row. Narrow windows hide `wide` columns.
 
 import { html } from "../vendor/preact.js";
 
-const kinds = ({ wide, numeric }) => `${wide ? "wide" : ""} ${numeric ? "numeric" : ""}`.trim();
+const classesOf = ({ wide, numeric }) => `${wide ? "wide" : ""} ${numeric ? "numeric" : ""}`.trim();
 
-function Row({ row, columns, isGone }) {
+function Row({ row, columns, isRemoved }) {
   const [head, ...rest] = columns;
-  return html`<tr class=${isGone ? "gone" : ""}>
-    <th scope="row">${head.cell(row)}${isGone && html` <small>gone</small>`}</th>
-    ${rest.map((column) => html`<td key=${column.name} class=${kinds(column)}>${column.cell(row)}</td>`)}
+  return html`<tr class=${isRemoved ? "removed" : ""}>
+    <th scope="row">${head.cell(row)}${isRemoved && html` <small>removed</small>`}</th>
+    ${rest.map((column) => html`<td key=${column.name} class=${classesOf(column)}>${column.cell(row)}</td>`)}
   </tr>`;
 }
 
-/** `keyOf` names a row; `gone` has the names of those that are there no more. `empty` says what to do where there is none. */
-export function Table({ label, columns, rows, keyOf, gone, empty, reference }) {
+/**
+ * Renders a table. `keyOf` returns a row's key, `removed` holds the keys of rows to strike out, and `empty` is shown if there
+ * are no rows.
+ */
+export function Table({ label, columns, rows, keyOf, removed, empty, reference }) {
   if (!rows.length) return html`<div class="empty">${empty}</div>`;
   return html`<div class="scroll">
     <table ref=${reference}>
       <caption>${label}</caption>
       <thead>
-        <tr>${columns.map((column) => html`<th key=${column.name} scope="col" class=${kinds(column)}>${column.name}</th>`)}</tr>
+        <tr>${columns.map((column) => html`<th key=${column.name} scope="col" class=${classesOf(column)}>${column.name}</th>`)}</tr>
       </thead>
       <tbody>
-        ${rows.map((row) => html`<${Row} key=${keyOf(row)} row=${row} columns=${columns} isGone=${gone?.has(keyOf(row))} />`)}
+        ${rows.map((row) => html`<${Row} key=${keyOf(row)} row=${row} columns=${columns} isRemoved=${removed?.has(keyOf(row))} />`)}
       </tbody>
     </table>
   </div>`;

@@ -1,18 +1,18 @@
-// The token of this tab. It comes behind the `#` of the link, which browsers send to no server.
+// This tab's API token. The link carries it in the URL fragment, which browsers do not send to servers.
 
 const KEY = "phalanx-token";
 const DEMO = "phalanx-demo";
 
-/** Takes the token out of the address, so that it is in no history, bookmark or picture. */
+/** Moves the token from the URL to session storage, to keep it out of the history, bookmarks and screenshots. */
 export function takeToken() {
   const found = /^#\/?token=([^&]+)/.exec(location.hash);
   if (!found) return;
-  keepToken(decodeURIComponent(found[1]));
+  storeToken(decodeURIComponent(found[1]));
   if (location.hash.endsWith("&demo")) sessionStorage.setItem(DEMO, "true");
   history.replaceState(null, "", "#/");
 }
 
-export function keepToken(token) {
+export function storeToken(token) {
   sessionStorage.setItem(KEY, token);
 }
 
@@ -20,5 +20,5 @@ export function token() {
   return sessionStorage.getItem(KEY);
 }
 
-/** Whether the cluster is there to be tried, so that the overview has buttons that break it. */
+/** Returns whether this is a demo cluster, whose overview has buttons that inject faults. */
 export const isDemo = () => sessionStorage.getItem(DEMO) === "true";

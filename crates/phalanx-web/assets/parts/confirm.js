@@ -1,9 +1,9 @@
-// A button that asks before it does something.
+// A button that opens a confirmation dialog.
 
 import { html, useEffect, useRef, useState } from "../vendor/preact.js";
 
-/** `act` gets the values of the fields among `children`. */
-export function Asking({ label, title, verb, act, disabled, isGrave, children }) {
+/** Renders the button and its dialog. `onConfirm` receives the values of the form fields in `children`. */
+export function ConfirmButton({ label, title, confirmLabel, onConfirm, disabled, isDanger, children }) {
   const dialog = useRef(null);
   const [isOpen, setOpen] = useState(false);
   useEffect(() => {
@@ -13,16 +13,16 @@ export function Asking({ label, title, verb, act, disabled, isGrave, children })
     event.preventDefault();
     const values = Object.fromEntries(new FormData(event.target));
     dialog.current.close();
-    act(values);
+    onConfirm(values);
   };
-  return html`<button class=${isGrave ? "grave" : ""} disabled=${disabled} onClick=${() => setOpen(true)}>${label}</button>
+  return html`<button class=${isDanger ? "danger" : ""} disabled=${disabled} onClick=${() => setOpen(true)}>${label}</button>
     ${isOpen && html`<dialog ref=${dialog} aria-label=${title} onClose=${() => setOpen(false)}>
       <form onSubmit=${submit}>
         <h2>${title}</h2>
         ${children}
         <div class="buttons">
           <button type="button" onClick=${() => dialog.current.close()}>Cancel</button>
-          <button class=${isGrave ? "main grave" : "main"}>${verb}</button>
+          <button class=${isDanger ? "main danger" : "main"}>${confirmLabel}</button>
         </div>
       </form>
     </dialog>`}`;
