@@ -151,8 +151,9 @@ pub(super) fn versions(facts: &Facts) -> Vec<Finding> {
             nodes.entry(version).or_default().push(node.to_string());
         }
     }
-    let Some((newest, _)) = nodes.last_key_value().filter(|_| nodes.len() > 1) else { return Vec::new() };
-    let newest = *newest;
+    let numbers = |version: &&str| version.split(['.', '-']).map(|part| part.parse::<u64>().ok()).collect();
+    let newest = nodes.keys().copied().max_by_key::<Vec<_>, _>(numbers);
+    let Some(newest) = newest.filter(|_| nodes.len() > 1) else { return Vec::new() };
     let describe = |(version, nodes): (&&str, &Vec<String>)| format!("{version} on {}", name_list(nodes));
     let description = format!(
         "Nodes are running different versions: {}.",

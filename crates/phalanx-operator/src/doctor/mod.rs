@@ -51,6 +51,7 @@ const RULES: &[Rule] = &[
     cluster::clocks,
     cluster::versions,
     nodes::notices,
+    nodes::disconnected,
     nodes::unresponsive,
     nodes::full_disks,
     nodes::store_errors,

@@ -1,9 +1,22 @@
 //! Checks the health of individual nodes.
 
 use super::{Facts, Finding, name_list};
+use crate::Part;
 
 /// The usage ratio at which a disk counts as full.
 const DISK_FULL_RATIO: f64 = 0.95;
+
+/// Reports that the queried node is a worker that no control node hosts.
+pub(super) fn disconnected(facts: &Facts) -> Vec<Finding> {
+    let Some(status) = &facts.status else { return Vec::new() };
+    if !matches!(&status.part, Part::Worker(worker) if worker.owner.is_none()) {
+        return Vec::new();
+    }
+    let description = format!("No control node hosts this worker: {}.", status.explanation);
+    let remedy = "Check the worker's cluster name, `discover` addresses and credential. `phalanx doctor` on \
+         a control node shows whether it rejects the worker.";
+    vec![Finding::new("worker-disconnected", vec![status.node.node.to_string()], description, remedy)]
+}
 
 /// Reports the notices of the queried node.
 pub(super) fn notices(facts: &Facts) -> Vec<Finding> {

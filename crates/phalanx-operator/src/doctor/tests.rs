@@ -153,6 +153,15 @@ fn control_node_problems_are_reported() {
         facts.metrics.insert(id("w1"), metrics("0.1.9", false));
     };
     assert_eq!(fault(older), expected("mixed-versions", &["w1"]));
+    let newer = |facts: &mut Facts| {
+        facts.metrics.insert(id("w1"), metrics("0.10.0", false));
+    };
+    assert_eq!(fault(newer), expected("mixed-versions", &["c1", "c2"]));
+    let disconnected = |facts: &mut Facts| {
+        let worker = crate::WorkerStatus { status: phalanx::NodeStatus::Connecting, owner: None };
+        facts.status.as_mut().unwrap().part = Part::Worker(worker);
+    };
+    assert_eq!(fault(disconnected), expected("worker-disconnected", &["c1"]));
     let unresponsive = |facts: &mut Facts| facts.silent.push(id("c2"));
     assert_eq!(fault(unresponsive), expected("control-node-silent", &["c2"]));
 }
