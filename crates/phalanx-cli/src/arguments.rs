@@ -92,7 +92,8 @@ pub(crate) enum Command {
     /// Log in to a cluster with an invitation
     Login(certificate::Login),
     /// List the certificates of operators and workers
-    Passports(certificate::ListCertificates),
+    #[command(alias = "passports")]
+    Certificates(certificate::ListCertificates),
     /// Revoke the certificate of an operator or a worker
     Revoke(certificate::Revoke),
     /// Create tokens for the HTTP API

@@ -91,7 +91,7 @@ async fn run_client_command(command: Command) -> Result<(), Failure> {
         Command::Remove(arguments) => arguments.run().await,
         Command::Invite(arguments) => arguments.run().await,
         Command::Login(arguments) => arguments.run().await,
-        Command::Passports(arguments) => arguments.run().await,
+        Command::Certificates(arguments) => arguments.run().await,
         Command::Revoke(arguments) => arguments.run().await,
         Command::Audit(arguments) => arguments.run().await,
         Command::Discover(arguments) => arguments.run().await,

@@ -40,7 +40,7 @@ pub(crate) struct Operator {
     /// Name of the operator, as it will appear in the audit log
     name: NodeId,
     /// Role of the operator: read, run or admin
-    #[arg(long, value_name = "ROLE")]
+    #[arg(long = "role", alias = "may", value_name = "ROLE")]
     may: OperatorRole,
     /// Only allow running these job classes [default: all]
     #[arg(long, value_name = "CLASS", value_delimiter = ',')]

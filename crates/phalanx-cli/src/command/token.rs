@@ -26,7 +26,7 @@ pub(crate) struct Create {
     /// Name of the operator, as it will appear in the audit log [default: the logged-in operator]
     name: Option<NodeId>,
     /// Role of the token: read, run or admin [default: your own permissions]
-    #[arg(long, value_name = "ROLE")]
+    #[arg(long = "role", alias = "may", value_name = "ROLE")]
     may: Option<OperatorRole>,
     /// Only allow running these job classes [default: all]
     #[arg(long, value_name = "CLASS", value_delimiter = ',', requires = "may")]

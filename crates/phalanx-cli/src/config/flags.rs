@@ -41,7 +41,12 @@ impl Args for Flags {
                 Count::One => ArgAction::Set,
                 Count::Many => ArgAction::Append,
             };
-            let mut flag = Arg::new(key.name).long(key.name).value_name(key.value).help(help).action(action);
+            let mut flag = Arg::new(key.name)
+                .long(key.name)
+                .value_name(key.value)
+                .help(help)
+                .action(action)
+                .aliases(key.alias());
             if key.value == "BOOL" {
                 // A boolean flag without a value means `true`.
                 flag = flag.num_args(0..=1).default_missing_value("true");

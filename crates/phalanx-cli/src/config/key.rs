@@ -210,7 +210,8 @@ pub(crate) const KEYS: &[Key] = &[
         "drivers.data.folder",
         "PATH",
         None,
-        "Directory in which to store replicas of the cluster's objects; disabled by default",
+        "Directory in which to store replicas of the cluster's objects; disabled by default. Alias: \
+         drivers.data.directory",
     ),
     one(
         "drivers.data.bytes-max",
@@ -383,7 +384,8 @@ pub(crate) const KEYS: &[Key] = &[
         "drivers.wasm.folder",
         "PATH",
         None,
-        "Directory for WebAssembly modules; defaults to the subdirectory modules of the data directory",
+        "Directory for WebAssembly modules; defaults to the subdirectory modules of the data directory. \
+         Alias: drivers.wasm.directory",
     ),
     many("drivers.wasm.grants", "GRANT", "Capabilities granted to modules: log, emit, commands or data"),
     one("drivers.wasm.module-bytes-max", "BYTES", Some("4MiB"), "Maximum size of a module"),
@@ -419,7 +421,16 @@ pub(crate) const KEYS: &[Key] = &[
 impl Key {
     /// Returns the name of the key's environment variable.
     pub(crate) fn variable(&self) -> String {
-        format!("PHALANX_{}", self.name.to_ascii_uppercase().replace(['-', '.'], "_"))
+        variable(self.name)
+    }
+
+    /// Returns the key's other accepted name, if it has one.
+    pub(crate) fn alias(&self) -> Option<&'static str> {
+        match self.name {
+            "drivers.data.folder" => Some("drivers.data.directory"),
+            "drivers.wasm.folder" => Some("drivers.wasm.directory"),
+            _ => None,
+        }
     }
 
     /// Returns the heading under which `--help` lists the key.
@@ -430,7 +441,12 @@ impl Key {
 
 /// Looks up a configuration key by name.
 pub(crate) fn find(name: &str) -> Option<&'static Key> {
-    KEYS.iter().find(|key| key.name == name)
+    KEYS.iter().find(|key| key.name == name || key.alias() == Some(name))
+}
+
+/// Returns the environment variable that corresponds to a key name.
+pub(crate) fn variable(name: &str) -> String {
+    format!("PHALANX_{}", name.to_ascii_uppercase().replace(['-', '.'], "_"))
 }
 
 #[cfg(test)]

@@ -127,8 +127,9 @@ impl Layers {
     /// Reads the environment variables as a new layer. List values are separated by spaces or commas.
     pub(crate) fn read_environment(&mut self, variable: impl Fn(&str) -> Option<String>) {
         for key in KEYS {
-            let name = key.variable();
-            let Some(value) = variable(&name).filter(|value| !value.is_empty()) else { continue };
+            let mut names = std::iter::once(key.name).chain(key.alias()).map(key::variable);
+            let lookup = |name: String| Some((variable(&name).filter(|value| !value.is_empty())?, name));
+            let Some((value, name)) = names.find_map(lookup) else { continue };
             let values = match key.count {
                 Count::One => vec![value],
                 Count::Many => list(key.value, &value),
@@ -231,6 +232,15 @@ mod tests {
 
     fn error_text(text: &str) -> String {
         file(text).unwrap_err().iter().map(ConfigError::to_string).collect::<Vec<_>>().join("\n")
+    }
+
+    #[test]
+    fn directory_is_an_alias_of_folder() {
+        let mut layers = Layers::defaults();
+        layers.read_toml("[drivers.data]\ndirectory = \"/a\"\n", Path::new("p.toml")).unwrap();
+        layers.read_environment(|name| (name == "PHALANX_DRIVERS_WASM_DIRECTORY").then(|| "/b".to_owned()));
+        assert_eq!(layers.given("drivers.data.folder").unwrap().values, ["/a"]);
+        assert_eq!(layers.given("drivers.wasm.folder").unwrap().values, ["/b"]);
     }
 
     #[test]

@@ -21,6 +21,7 @@ use clap::ValueEnum;
 use rustix::termios::tcgetwinsize;
 use serde_json::Value;
 
+pub(crate) use phalanx_operator::forms::instance_name;
 pub(crate) use raw::RawOutput;
 pub(crate) use raw::{RawArguments, print_line_while_read};
 pub(crate) use table::Table;
@@ -127,16 +128,6 @@ pub(crate) fn short_labels(labels: &phalanx::Labels) -> String {
     };
     let labels = labels.to_string();
     labels.split(',').map(shorten).collect::<Vec<_>>().join(",")
-}
-
-/// Formats a job's instance for text output: `JOB#N`, or `JOB@WORKER` in a per-node job.
-///
-/// `instance` is the name that nodes report, such as `[0]`, `#0`, `[worker-1]` or `worker-1`.
-pub(crate) fn instance_name(job: impl std::fmt::Display, instance: impl std::fmt::Display) -> String {
-    let instance = instance.to_string();
-    let name = instance.trim_matches(['[', ']', '#']);
-    let separator = if name.parse::<u32>().is_ok() { '#' } else { '@' };
-    format!("{job}{separator}{name}")
 }
 
 /// Formats an attempt for text output, such as `web#0 attempt 2`.

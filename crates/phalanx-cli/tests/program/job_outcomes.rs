@@ -37,7 +37,7 @@ fn a_failed_job_is_visible_and_only_its_failed_instances_are_retried() {
     cluster.cli(&["job", "apply", "job.toml"]).exits_with(0);
     let waited = cluster.cli(&["job", "wait", "job"]).exits_with(1);
     assert!(
-        waited.err.contains("instance [1] has failed and will not restart: exited with code 1"),
+        waited.err.contains("instance job#1 has failed and will not restart: exited with code 1"),
         "{waited:?}"
     );
     assert_eq!(cluster.cli(&["job", "ls", "-o", "json"]).json()[0]["status"], "failed");

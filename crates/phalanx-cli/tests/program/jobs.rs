@@ -159,9 +159,9 @@ fn drain_moves_job_instances_and_explains_why_tasks_stay() {
     let drain = ["node", "drain", "worker-1", "--deadline", "1s"];
     let late = cluster.cli(&drain).exits_with(1);
     let reasons = [
-        ("job shop/web #0 (worker-1/", "no other worker"),
-        ("job shop/web #1 (worker-1/", "no other worker"),
-        ("job each worker-1 (worker-1/", "belongs to a per-node job"),
+        ("shop/web#0 (worker-1/", "no other worker"),
+        ("shop/web#1 (worker-1/", "no other worker"),
+        ("each@worker-1 (worker-1/", "belongs to a per-node job"),
         (alone.out.trim(), "does not belong to a job"),
     ];
     for (task, why) in reasons {

@@ -72,6 +72,8 @@ pub use status::status;
 pub use suggestion::{distance, nearest};
 pub use task::{more, state, task};
 pub use task_lookup::{ASKED_AT_ONCE_MAX, Listed, Which, asked, find, list, rows_of};
+#[doc(hidden)]
+pub use task_name::instance_name;
 pub use task_name::{TaskName, TaskNameError, shown};
 pub use task_row::{Row, task_row, tasks};
 pub use topics::{Filters, filters, message, qos_number, topics};

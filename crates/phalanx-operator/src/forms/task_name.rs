@@ -101,6 +101,17 @@ impl TaskName {
     }
 }
 
+/// Formats a job's instance for text output: `JOB#N`, or `JOB@WORKER` in a per-node job.
+///
+/// `instance` is the name that nodes report, such as `[0]`, `#0`, `[worker-1]` or `worker-1`.
+#[doc(hidden)]
+pub fn instance_name(job: impl std::fmt::Display, instance: impl std::fmt::Display) -> String {
+    let instance = instance.to_string();
+    let name = instance.trim_matches(['[', ']', '#']);
+    let separator = if name.parse::<u32>().is_ok() { '#' } else { '@' };
+    format!("{job}{separator}{name}")
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::samples::{id, task_id};

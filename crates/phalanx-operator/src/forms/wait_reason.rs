@@ -81,7 +81,7 @@ fn failed(details: &JobDetails) -> Option<String> {
         |record: &&InstanceRecord| !spec.stopped && record.is_wanted(spec) && record.has_failed(spec);
     let mut failed = details.instances.iter().filter(is_failed);
     let first = failed.next()?;
-    let (instance, reason) = (&first.instance, &first.end()?.reason);
+    let (instance, reason) = (super::instance_name(&first.job, &first.instance), &first.end()?.reason);
     if let Some(node) = first.set_aside().and_then(|old| old.node.as_ref()) {
         return Some(format!(
             "instance {instance} stays on {node}, because it failed on another worker: {reason}"

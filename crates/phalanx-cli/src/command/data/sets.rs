@@ -29,7 +29,7 @@ pub(super) struct Create {
     /// Name of the set
     set: SetName,
     /// Number of replicas of each object, each on a different worker: 1 to 7 [default: 3]
-    #[arg(long, value_name = "NUMBER")]
+    #[arg(long = "replicas", alias = "copies", value_name = "NUMBER")]
     copies: Option<u8>,
     /// Spread replicas across the values of this label, such as zone
     #[arg(long, value_name = "LABEL")]

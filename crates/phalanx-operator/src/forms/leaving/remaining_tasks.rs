@@ -21,16 +21,13 @@ pub struct Staying {
     pub why: String,
 }
 
-/// Formats a job instance, such as `job web #3`.
-pub(super) fn instance_label(instance: &Instance) -> String {
-    format!("job {} {}", instance.job(), instance.name())
-}
-
 impl Staying {
     pub(super) fn describe(&self, node: &NodeId) -> String {
         let (task, why) = (shown(node, &self.task), &self.why);
         match &self.instance {
-            Some(instance) => format!("{} ({task}): {why}", instance_label(instance)),
+            Some(instance) => {
+                format!("{} ({task}): {why}", crate::forms::instance_name(instance.job(), instance.name()))
+            }
             None => format!("{task}: {why}"),
         }
     }
