@@ -52,8 +52,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
             .start()
             .await?;
         worker.wait_ready().await?;
-        // The list comes from the worker's owner, which sees the worker as ready slightly later than the
-        // worker itself. Querying the status waits for that.
+        // Query the status to wait until the worker's owner also sees the worker as ready, which happens
+        // slightly later. The node list below comes from the owner.
         assert_eq!(athens.worker(worker.id()).status().await?, NodeStatus::Ready);
         workers.push(worker);
     }

@@ -34,8 +34,8 @@ fuzz_target!(|input: (u8, &[u8])| {
     }
 });
 
-/// Checks that a message admitted by a session has the frame's kind, is within its size limit, and carries
-/// the current fence if its kind requires one.
+/// Checks that a message admitted by a session has the frame's kind and is within its size limit. If its kind
+/// requires a fencing token, it must carry the current one.
 fn admit(side: Side, frame: &Frame) {
     static START: OnceLock<Instant> = OnceLock::new();
     let now = *START.get_or_init(Instant::now);

@@ -9,7 +9,8 @@ use phalanx_operator::{Reply, Request, rewritten_reply, rewritten_request};
 fuzz_target!(|bytes: &[u8]| {
     if let Ok(request) = Request::decode(bytes) {
         let again = request.encode().map(|bytes| Request::decode(&bytes));
-        // Encoding may fail, because a list that fit in the input can exceed the limit in our own encoding.
+        // Re-encoding is allowed to fail, because a list that fit in the input can exceed the size limit in
+        // our own encoding.
         assert!(again.is_err() || again == Ok(Ok(request)));
     }
     if let Ok(reply) = Reply::decode(bytes) {

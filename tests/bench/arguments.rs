@@ -50,8 +50,8 @@ impl Arguments {
         Self { rounds, ..self.clone() }
     }
 
-    /// Parses the command line. Nothing is measured without `--bench`, which `cargo bench` passes, because
-    /// `cargo test --all-targets` also runs this binary.
+    /// Parses the command line. Nothing is measured without `--bench`, because `cargo test --all-targets`
+    /// also runs this binary. `cargo bench` passes that flag.
     pub(crate) fn parse(args: impl IntoIterator<Item = String>) -> Result<Task, Failure> {
         let args: Vec<String> = args.into_iter().collect();
         match args.split_first() {

@@ -77,7 +77,8 @@ pub(crate) async fn serve_orders(client: impl Client) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Writes one line to the parent process and flushes it: a greeting or the result of an order.
+/// Writes one line to the parent process and flushes it. The line is either the greeting, which signals that
+/// this process is ready, or the result of an order.
 pub(crate) fn reply(line: &str) -> Result<(), Failure> {
     let mut output = std::io::stdout().lock();
     writeln!(output, "{line}")?;

@@ -113,8 +113,8 @@ impl Drop for Helper {
     }
 }
 
-/// Returns a process's CPU time so far, in microseconds. Uses the process's CPU clock, because `/proc` has a
-/// resolution of 10 ms, in which a broker forwards hundreds of messages.
+/// Returns a process's CPU time so far, in microseconds. Uses the process's CPU clock, because the 10 ms
+/// resolution of `/proc` is too coarse: a broker forwards hundreds of messages in that time.
 #[cfg(target_os = "linux")]
 fn cpu_us(process: u32) -> f64 {
     use nix::{time::ClockId, unistd::Pid};

@@ -1,9 +1,9 @@
 //! `cargo xtask bench`: compares Phalanx with common alternatives, on one machine and in one run.
 //!
 //! Every client and server is a separate process. Those written in Rust are this executable in another role,
-//! with the same kind of runtime and the same number of threads. The main process sends orders to the Phalanx
-//! client and the baseline (*peer*) client alternately, so that background load affects both. Only ratios are
-//! comparable between machines or runs; absolute values are not.
+//! with the same kind of runtime and the same number of threads. The main process sends workloads (*orders*)
+//! to the Phalanx client and the baseline (*peer*) client alternately, so that background load affects both.
+//! Only ratios are comparable between machines or runs; absolute values are not.
 
 mod arguments;
 mod client;

@@ -1,7 +1,7 @@
 //! Steal time: the CPU time that the hypervisor withheld during a measurement. Other virtual machines on the
 //! host slow the benchmark down, especially operations that need several wakeups.
 
-/// The share of steal time from which a row gets a note.
+/// The percentage of steal time at or above which a row gets a note.
 const STOLEN_MIN_PERCENT: f64 = 3.0;
 
 /// The kernel's CPU time counters since boot, summed over all cores, in ticks.

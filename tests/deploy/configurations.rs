@@ -45,7 +45,7 @@ fn shipped_configurations_are_valid() {
     }
 }
 
-/// Install scripts append machine-specific settings to the shipped files.
+/// A shipped configuration must stay valid when an install script appends machine-specific settings to it.
 #[test]
 fn settings_can_be_appended_to_node_configurations() {
     let directory = tempfile::tempdir().unwrap();

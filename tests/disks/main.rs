@@ -181,7 +181,7 @@ fn mandatory_audit_rejects_changes_while_the_disk_is_full() {
         |fixture: &Fixture, name: &str| fixture.cli(&["publish", name, "-o", "json"]).contains(name);
     assert!(publish(&fixture, "before"));
     fixture.disk.fill();
-    // The last page of the audit log still has space for a few lines.
+    // Retry until a change is rejected, because a few more lines fit in the last disk block of the audit log.
     fixture.until("a change is rejected", |fixture| !publish(fixture, "meanwhile"));
     assert_eq!(fixture.status()["ready"], true, "the node should stay ready");
     fixture.disk.free_space();

@@ -62,8 +62,8 @@ impl Daemon {
     }
 
     /// Starts or restarts the daemon with extra `options`, and waits until it responds. Retries if the daemon
-    /// exits, as an init system would: after a kill, it can find the PID of a dead containerd and time out
-    /// waiting for it.
+    /// exits, as an init system would. A daemon that was killed can fail to restart, because it finds the PID
+    /// of a dead containerd and times out waiting for it.
     pub(crate) async fn launch(&mut self, options: &[&str]) {
         let mut starts = 1;
         self.spawn(options);

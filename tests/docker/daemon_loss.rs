@@ -15,7 +15,7 @@ async fn stopping_the_daemon_ends_container_tasks() {
     fixture.ready(&container).await;
     fixture.daemon.stop().await;
     let end = soon("the task ends", container.finished()).await;
-    // The daemon reports the exit code only if it gets to that before it exits.
+    // Both outcomes are valid, because the daemon can exit before it has reported the container's exit code.
     match end {
         Ok(finished) => assert_eq!(finished.exit_code, 5),
         Err(TaskError::Failed(DockerError::DaemonLost(_))) => {}

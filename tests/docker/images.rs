@@ -73,7 +73,8 @@ async fn archive_cannot_claim_disallowed_names() {
     fixture.shutdown().await;
 }
 
-/// The daemon reassigns the first name before it finds that the second is invalid.
+/// After a failed load, an existing name still refers to its original image. The daemon reassigns the
+/// archive's first name before it finds that the second is invalid.
 #[tokio::test(flavor = "multi_thread")]
 async fn partly_loaded_archive_claims_no_names() {
     let fixture = Fixture::start().await;

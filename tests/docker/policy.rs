@@ -76,8 +76,8 @@ async fn container_is_privileged_only_on_request() {
         Ok(finished) => {
             assert!(finished.last_lines.contains(&"has devices".to_owned()), "{:?}", finished.last_lines);
         }
-        // If the host's root lacks a capability, the daemon cannot grant them all. The error still shows that
-        // privileged mode was requested.
+        // Privileged mode needs all capabilities, so it fails if root on the host lacks one. The error still
+        // shows that privileged mode was requested.
         Err(TaskError::Failed(DockerError::Api { text, .. })) => assert!(text.contains("caps"), "{text}"),
         other => panic!("{other:?}"),
     }

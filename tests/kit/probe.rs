@@ -34,7 +34,7 @@ pub enum ProbeRequest {
     Panic(String),
     /// Never responds.
     Hang(u64),
-    /// Blocks the thread for the given milliseconds (the second number), then responds.
+    /// Blocks the thread for the number of milliseconds in the second field, then responds.
     Block(u64, u64),
 }
 

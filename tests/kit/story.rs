@@ -16,8 +16,8 @@ pub struct Story;
 pub enum StoryRequest {
     /// Responds with the sum of two numbers.
     Add(u64, u64),
-    /// Records that the request with the first number has started, and responds after the second number of
-    /// milliseconds.
+    /// Records that the request has started, and responds after a delay. The fields are the request's number
+    /// and the delay in milliseconds.
     Later(u64, u64),
     /// Responds with how many times the request with this number has started.
     Begun(u64),

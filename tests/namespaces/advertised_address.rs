@@ -30,7 +30,8 @@ fn without_a_default_route_cluster_survives_losing_its_seed() {
     let mut cluster = Cluster::plan(&[3]);
     cluster.detect_addresses();
     for number in 1..=3 {
-        // The node must not advertise its address on this network.
+        // Add a network that reaches no other host. The node must not advertise the address that it has
+        // there.
         cluster.control_host(number).add_dead_end_network();
     }
     assert_survives_losing_the_seed(cluster);

@@ -124,7 +124,8 @@ impl Agent {
         command.arg(CLI_TIMEOUT_SECONDS).arg(&self.program).args(arguments).args(["-o", "json", "--socket"]);
         let output = command.arg(&self.socket).output().unwrap();
         let stdout = String::from_utf8(output.stdout).unwrap();
-        // An incomplete list is printed even though the command fails.
+        // Accept the output of a failed command, because the CLI exits with an error when it prints an
+        // incomplete list.
         (!stdout.is_empty() || output.status.success()).then_some(stdout)
     }
 

@@ -10,7 +10,7 @@ pub(crate) struct Status {
     pub(crate) generation: String,
     pub(crate) ready: bool,
     pub(crate) explanation: String,
-    /// Whether the node sees a majority. Only control nodes report this and the next three fields, and only
+    /// Whether the node sees a majority. Only control nodes report this field and the next three. Only
     /// workers report `owner`.
     #[serde(default)]
     pub(crate) majority: bool,

@@ -108,7 +108,8 @@ impl Cluster {
         self.settings.detect_address = true;
     }
 
-    /// Gives nodes that start from now on only this control node as a peer, counting from 1.
+    /// Makes control node `number` (counting from 1) the only configured peer of nodes that start from now
+    /// on.
     pub(crate) fn know_only(&mut self, number: usize) {
         self.settings.peers = format!("{}:7000", self.hosts[number - 1].ip);
     }

@@ -144,7 +144,8 @@ impl Host {
         ip_in(&self.namespace, &lines.map(str::to_owned));
     }
 
-    /// Drops all packets from this host to the addresses in `to`. Their packets still arrive here.
+    /// Drops all packets from this host to the addresses in `to`. Packets in the other direction still
+    /// arrive.
     pub(crate) fn mute(&self, to: &[Ipv4Addr]) {
         let lines: Vec<String> = to.iter().map(|ip| format!("route add blackhole {ip}/32")).collect();
         ip_in(&self.namespace, &lines);

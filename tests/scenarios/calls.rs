@@ -121,7 +121,8 @@ async fn deadline_drops_handler_and_fails_call() {
             let (number, since) = (shared().ledger.number(), Instant::now());
             let answer = handle.request::<Probe>(ProbeRequest::Hang(number)).await.unwrap_err();
             let took = since.elapsed();
-            // One second is the guaranteed bound, and the other is slack for a loaded machine.
+            // The call is guaranteed to return within one second of its deadline. Allow one more second for a
+            // loaded machine.
             assert!(took < options.deadline + Duration::from_secs(2), "{took:?}");
             assert_eq!(answer.reason(), Some(&Reason::DeadlineExceeded), "{answer:?}");
             let is_from_worker = matches!(answer, CallError::Aborted(_));

@@ -19,8 +19,8 @@ async fn apply(control: &Control, jobs: std::ops::Range<usize>) {
     for number in jobs {
         let mut spec = Jobs::spec::<Probe>(name(number), &Work::Listen, Count::Exactly(1)).unwrap();
         spec.requirements = Requirements { selector: "crew".parse().unwrap(), ..Requirements::default() };
-        // Rank by disk usage, which is the same for both workers. Their load would differ, because they
-        // sample it at different times.
+        // Rank by disk usage, which is the same for both workers. Ranking by load would favor one, because
+        // the workers sample their load at different times.
         spec.preferences = Preferences::new(Ranking::LeastLoaded(Metric::Disk));
         control.jobs().apply(spec).await.unwrap();
     }

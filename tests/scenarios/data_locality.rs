@@ -116,7 +116,8 @@ async fn running_job_keeps_its_input_after_object_is_removed() {
     };
     let before = first("both tasks run and have read the object", &running).await;
     films.remove("a.txt").await.unwrap();
-    // Once a second job finds no eligible worker, the scheduler must have seen the removal.
+    // Apply a second job. Once it finds no eligible worker, the scheduler must have seen that the object was
+    // removed.
     let late = Jobs::spec::<Stay>("late".parse().unwrap(), &(), Count::Exactly(1)).unwrap();
     // Only the job's supervisor emits the event, so subscribe on both control nodes.
     let (mut ours, mut theirs) = (athens.subscribe(), cluster.control("sparta").subscribe());

@@ -98,8 +98,8 @@ async fn partial_empty_and_failed_lookups_disconnect_no_node() {
     let mut events = one.subscribe();
     for answer in [Ok(vec![two.local_addr()]), Ok(Vec::new()), Err("discovery is unavailable")] {
         discovery.set_result(answer);
-        // A healthy cluster rarely does a lookup, so this may time out. A worker without an owner would do
-        // one immediately.
+        // A timeout is acceptable here, because a healthy cluster rarely does a lookup. A worker that had
+        // lost its owner would do one immediately.
         tokio::time::timeout(Duration::from_secs(3), discovery.wait_for_lookups(1)).await.ok();
         assert!(sees(&one, 3) && sees(&two, 3) && sees(&three, 3));
         assert_eq!(worker.status(), NodeStatus::Ready);

@@ -131,7 +131,7 @@ async fn reader_gets_error_when_task_fails_drops_transfer_or_ends() {
         let (bytes, _, end) = read(&mut dropped).await;
         assert_eq!((bytes, end), (2 << 20, Err(TransferError::Abandoned)));
 
-        // The task ends during a transfer.
+        // If the task ends during a transfer, the reader gets `Abandoned`.
         let mut stuck = fetch(&task, &FetchMode::Stuck(MEGABYTE)).await;
         read_some(&mut stuck, MEGABYTE).await;
         assert_eq!(task.command(ProbeCommand::Finish).await, Ok(0));

@@ -136,8 +136,8 @@ async fn job_survives_loss_of_workers_and_control_nodes() {
     cluster.control("crash-c1").jobs().apply(spec(Count::Exactly(3), &Work::Listen)).await.unwrap();
     settled(&cluster, 3).await;
 
-    // The job supervisor is not known, so remove every control node but the last, each together with a
-    // worker.
+    // The test does not know which control node supervises the job, so remove all but the last one, each
+    // together with a worker.
     for (control, worker) in [("crash-c1", "crash-w1"), ("crash-c2", "crash-w2")] {
         let before = tasks(cluster.control("crash-c3")).await;
         drop(cluster.take_worker(worker));

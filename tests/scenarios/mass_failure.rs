@@ -20,8 +20,8 @@ async fn mass_failure_is_reported_once_and_ends_when_workers_return() {
             _ => {}
         }
     };
-    // The count is four workers plus the control node's own. It includes the fifth worker if its shutdown has
-    // not been processed yet.
+    // `known` counts the four lost workers and the control node's own worker. It also counts the fifth worker
+    // if that worker's shutdown has not been processed yet.
     let began = soon("the mass failure is reported", mass_event()).await;
     let ClusterEvent::MassFailure { lost, known } = began else { panic!("{began:?}") };
     assert!((3..=4).contains(&lost) && (5..=6).contains(&known), "{lost} of {known}");

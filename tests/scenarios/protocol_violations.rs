@@ -168,7 +168,8 @@ impl EventHandler<Loud> for EventSources {
     }
 }
 
-/// A worker claims a task that runs on another worker, and sends an event for it.
+/// A worker claims a task that runs on another worker, and sends an event for it. The event is attributed to
+/// its real sender, and the real task keeps running.
 #[tokio::test(flavor = "multi_thread")]
 async fn worker_cannot_report_for_another_worker() {
     let (mut cluster, sources) = (Cluster::start(&[], &[]).await, EventSources::default());
@@ -205,7 +206,8 @@ async fn worker_that_opens_control_node_stream_loses_its_link() {
         let forger = RogueWorker::dial(&cluster, "forger").await;
         let (mut sender, _receiver) = forger.link.open(lane).await.unwrap();
         let Frame { kind, body } = opening.to_frame();
-        // The lane alone may be a violation, so the link may close before this frame is sent.
+        // Ignore a send error. Opening the stream on this lane can already be a violation that closes the
+        // link.
         let _ = sender.send(kind, body).await;
         let lost = soon(&format!("{opening:?} closes the link"), forger.link.closed()).await;
         assert_eq!(lost, LinkLost::ClosedByPeer(CloseReason::Violation), "{opening:?}");

@@ -1,4 +1,4 @@
-//! A lost worker is reported as disconnected, and a restarted one is a new boot of the same worker.
+//! A lost worker is reported as disconnected, and a restarted one is a new generation of the same worker.
 
 use std::time::Duration;
 

@@ -227,8 +227,8 @@ async fn forwarded_call_and_its_events_form_one_trace() {
     assert_eq!([seen, begun].map(|trace| trace.trace_id()), [ROOT.0; 2]);
     until("the events are handled", async || fixture.handler.event_counts() == [2, 0]).await;
 
-    // Two spans for the task's events, one for its end, and three for each of two calls. The request for the
-    // output has no handler span.
+    // Expect 11 spans: two for the task's events, one for its end, three for each of two calls, and two for
+    // the output request, which has no handler span.
     until("the collector has the trace", async || fixture.collector.0.borrow().len() == 11).await;
     let span = |node: &str, name: &str, kind| (node.to_owned(), name.to_owned(), kind);
     let call = |name| {
@@ -256,7 +256,8 @@ async fn forwarded_call_and_its_events_form_one_trace() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn older_node_breaks_trace_but_not_calls() {
-    // The trace context is lost either between the two control nodes, or between the owner and the worker.
+    // One node uses an older wire version, so the trace context is lost either between the two control nodes
+    // or between the owner and the worker.
     for (earlier, spans) in [(CONTROLS[0], 3), (CONTROLS[1], 3), (WORKER, 6)] {
         let fixture = Fixture::start(|name| if name == earlier { 4 } else { 5 }).await;
         let worker = fixture.worker();

@@ -95,13 +95,13 @@ async fn sender_gets_error_when_task_drops_transfer() {
 async fn task_gets_error_when_sender_fails_or_is_dropped() {
     for control in shared().owner_and_non_owner(WORKER) {
         let task = listen(shared(), &control, WORKER).await;
-        // The sender's source returns an error.
+        // If the sender's source returns an error, the send fails with `TransferError::Source`.
         let chunks = stream::iter([Ok(Bytes::from_static(b"some")), Err("the disk is gone")]);
         let sent = soon("the sender gets an error", task.send(chunks)).await;
         assert_eq!(sent, Err(TransferError::Source("the disk is gone".into())));
         shared().record.wait_events(task.id(), 1).await;
 
-        // The sender is dropped when it polls for its second chunk. The first is larger than the buffers, so
+        // Drop the sender when it polls for its second chunk. The first chunk is larger than the buffers, so
         // the transfer has begun by then.
         let (begun, has_begun) = tokio::sync::oneshot::channel::<()>();
         let first = Bytes::from(content(9, 4 * MEGABYTE));

@@ -115,7 +115,8 @@ async fn request_deadline_is_enforced() {
     .await;
 }
 
-/// Blocks every handler thread for longer than the heartbeat timeout.
+/// Blocking every handler thread for longer than the heartbeat timeout delays neither heartbeats nor other
+/// requests.
 #[tokio::test(flavor = "multi_thread")]
 async fn blocking_handlers_delay_no_heartbeat_or_other_request() {
     let fixture = Fixture::start(&[WORKER]).await;

@@ -68,7 +68,7 @@ async fn file_of_two_megabytes_round_trips() {
     check_round_trip(2 << 20).await;
 }
 
-/// Takes a minute or more, so it runs only on request.
+/// This test takes a minute or more, so it is ignored by default.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "uploads and downloads a gigabyte three times"]
 async fn file_of_one_gigabyte_round_trips() {

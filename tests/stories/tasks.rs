@@ -98,7 +98,7 @@ async fn worker_goes_through_standby_stopped_and_ready() {
 const CALLERS: usize = 8;
 const CYCLES: usize = 50;
 
-/// Concurrent callers start and stop tasks while a fault is injected.
+/// Concurrent callers complete all their start and stop cycles, even while a fault is injected.
 #[tokio::test(flavor = "multi_thread")]
 async fn eight_callers_start_and_stop_fifty_tasks_each() {
     run_with_each_fault(async |fixture: &mut Fixture, fault: Fault| {

@@ -2,7 +2,8 @@
 //! counts.
 //!
 //! Valgrind's counts do not depend on the machine's load, so changes of a few percent are visible. Each
-//! subject runs N times and then 2N times, and the difference excludes the program's setup.
+//! measured operation (*subject*) runs N times and then 2N times. Subtracting the two counts excludes the
+//! program's setup.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;

@@ -129,11 +129,11 @@ impl Release {
             if package.name == PACKAGE {
                 let failed = |error| format!("cannot copy {name}: {error}");
                 let sbom = fs::read_to_string(&written).map_err(failed)?;
-                // The file identifies the workspace's crates by their local paths.
+                // Replace the local paths by which the file identifies the workspace's crates.
                 let sbom = sbom.replace(&*self.workspace.root.to_string_lossy(), "/phalanx");
                 fs::write(directory.join(&name), sbom).map_err(failed)?;
             }
-            // This fails for a package that got no file.
+            // Ignore the error for a package for which no file was written.
             let _ = fs::remove_file(written);
         }
         Ok(name)

@@ -77,7 +77,7 @@ impl Worker {
         &self.node.boot.node
     }
 
-    /// Returns the worker's current boot: its name and generation.
+    /// Returns the worker's name and current generation, which together identify this run of the worker.
     #[must_use]
     pub fn boot(&self) -> &Boot {
         &self.node.boot
@@ -209,8 +209,9 @@ impl Worker {
 
     /// Waits until the worker has stopped. Cancellation safe.
     ///
-    /// A worker stops by itself, and logs why, if a control node knows a later boot with its name. That can
-    /// happen when its clock is behind and its store is not durable. Watch for this and restart the worker.
+    /// A worker stops by itself, and logs why, if a control node knows a later generation of a worker with
+    /// the same name. That can happen when the worker's clock is behind and its store is not durable.
+    /// Applications should watch for this and restart the worker.
     pub async fn stopped(&self) {
         self.node.spawn.stopped().await;
     }
@@ -236,11 +237,14 @@ impl Worker {
         }));
     }
 
-    /// Asks all tasks to stop, waits for them, and closes the links. A job's task is killed after the job's
-    /// `stop_grace`, and any other task after ten seconds. The worker's status becomes `Stopping`, then
-    /// `Stopped`. Job supervisors restart its jobs' tasks elsewhere, and the worker waits up to a few seconds
-    /// for them to learn how those tasks ended. Call [`stop_tasks`](Self::stop_tasks) first to give all tasks
-    /// the same deadline.
+    /// Asks all tasks to stop, waits for them, and closes the links. The worker's status becomes `Stopping`,
+    /// then `Stopped`.
+    ///
+    /// A task that belongs to a job is killed after the job's `stop_grace`, and any other task after ten
+    /// seconds. Call [`stop_tasks`](Self::stop_tasks) first to give all tasks the same deadline.
+    ///
+    /// Job supervisors restart the jobs' tasks on other workers. This worker waits up to a few seconds for
+    /// the supervisors to learn how those tasks ended.
     pub async fn shutdown(&self) {
         let me = &self.node.boot.node;
         let grace = self.node.begin_shutdown().await;

@@ -16,13 +16,13 @@ use crate::control::Control;
 use crate::data::ObjectLocation;
 
 /// How many times the workers are listed again if a control node did not respond and no listed worker is
-/// eligible. The delay between tries follows.
+/// eligible.
 const RELIST_TRIES: u32 = 8;
 const RELIST_DELAY: Duration = Duration::from_secs(1);
 
-/// A snapshot of the cluster's workers to choose from. Choosing a worker reserves nothing, so a caller that
-/// submits many tasks in a short time should count its own tasks, as [`Control::map`] does, or choose at
-/// random.
+/// A snapshot of the cluster's workers to choose from. Choosing a worker reserves nothing. A caller that
+/// submits many tasks in a short time should therefore choose at random, or count its own tasks as
+/// [`Control::map`] does.
 #[derive(Debug, Clone)]
 pub struct Workforce {
     workers: Vec<Worker>,
@@ -41,8 +41,8 @@ struct Worker {
 /// An error from [`Control::submit`].
 #[derive(Debug, thiserror::Error)]
 pub enum SubmitError<E> {
-    /// No currently hosted worker meets the requirements, so the task was not started. A retry may succeed if
-    /// a control node has just failed, because its workers are missing for a few seconds.
+    /// No currently hosted worker meets the requirements, so the task was not started. If a control node has
+    /// just failed, its workers are missing for a few seconds, so a retry may succeed.
     #[error("no worker can take the task: {0}")]
     NeverPlaceable(#[source] NeverPlaceable),
     /// The call to start the task failed at the last worker that was tried. The task may have started there

@@ -12,7 +12,7 @@ use crate::Failure;
 use crate::client::{reply, wait_for_stdin_eof};
 use crate::content::CHUNK_BYTES;
 
-/// The first byte of a stream that carries framed requests. The next two constants mark the other stream
+/// The first byte of a stream that carries framed requests. `ONE_REQUEST` and `BULK` mark the other stream
 /// types.
 pub(super) const FRAMES: u8 = b'f';
 pub(super) const ONE_REQUEST: u8 = b'r';

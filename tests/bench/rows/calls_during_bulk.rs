@@ -13,9 +13,9 @@ const ROUND_MS: u64 = 6_000;
 /// The size of the transfer that measures the standalone rate before each round.
 const SOLO_BYTES: u64 = 256 << 20;
 
-/// The rate limit of the transfer during calls, as a fraction of its standalone rate. `PACE_MIN` is the
-/// lowest fraction that is valid. The transfer falls short of its limit when it competes with the calls for
-/// CPU.
+/// The rate limit of the transfer during calls, as a fraction of its standalone rate. The actual rate can be
+/// lower, because the transfer competes with the calls for CPU. Below the fraction `PACE_MIN`, the result is
+/// invalid.
 const PACE: f64 = 0.9;
 const PACE_MIN: f64 = 0.7;
 

@@ -26,8 +26,8 @@ const SETTLE: Duration = Duration::from_secs(30);
 /// How long to measure the idle cluster: four heartbeats per worker.
 const IDLE: Duration = Duration::from_secs(20);
 
-/// How long to call the workers in the undisturbed cluster. `CHANGED_MS` is the duration while a control node
-/// is killed or joins.
+/// How long to call the workers in the undisturbed cluster. `CHANGED_MS` is how long to call them while a
+/// control node is killed or joins.
 const QUIET_MS: u64 = 10_000;
 const CHANGED_MS: u64 = 30_000;
 
@@ -117,8 +117,8 @@ fn rows(
 
 struct Disturbed {
     change_ms: f64,
-    /// Calls that cycle through all workers before the change. `during` has the same from one second before
-    /// the change on.
+    /// Calls that cycle through all workers before the membership change. `during` measures the same calls
+    /// across the change, starting one second before it.
     quiet: Measurement,
     during: Measurement,
     /// Calls that cycle through [`BUSY`] workers, reaching each every 100 ms.

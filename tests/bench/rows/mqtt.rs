@@ -25,7 +25,8 @@ pub(super) struct Scenario {
     clients: (usize, usize),
     /// The batch size and the number of batches in flight when measuring throughput.
     fast: (u32, u32),
-    /// The total messages per second when measuring the broker's CPU time. They are written one by one.
+    /// The total number of messages per second when measuring the broker's CPU time. Each message is sent in
+    /// its own write.
     paced: u32,
     /// The number of control nodes. Publishers connect to the first, and subscribers to the last.
     nodes: usize,

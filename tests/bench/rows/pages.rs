@@ -18,8 +18,8 @@ const SETTLE: Duration = Duration::from_secs(30);
 /// How long to measure page loads.
 const LOAD_MS: u64 = 20_000;
 
-/// How long to measure the control nodes with a viewer, and without one before and after: six heartbeats per
-/// worker.
+/// The duration of each CPU measurement, which covers six heartbeats per worker. The control nodes are
+/// measured before, while and after a viewer watches.
 const WATCH_MS: u64 = 30_000;
 
 pub(super) fn page_10k(_: &Arguments) -> Vec<Row> {

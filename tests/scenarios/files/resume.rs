@@ -91,7 +91,7 @@ async fn transfer_restarts_if_partial_data_does_not_match() {
     };
     let (client, reached) = notify_at(&fixture.client(), 4 << 20);
     drop_at(client.put(&from, "data", "f"), &reached).await;
-    // Corrupt the partial file while no transfer is running.
+    // A corrupted partial file is discarded, and the next transfer starts from the beginning.
     let file = staged(&fixture.served(""));
     tests::until("the worker's partial file has data to corrupt", async || corrupt(&file)).await;
     let put = soon("the upload completes", fixture.client().put(&from, "data", "f")).await.unwrap();
@@ -160,8 +160,8 @@ async fn transfer_resumes_after_owner_is_lost() {
     }
 }
 
-/// A file handler that reads all data, but drops the transfer without acknowledging it. This simulates the
-/// control node that carries the acknowledgement leaving.
+/// A file handler that reads all data, but drops the transfer without acknowledging it. This simulates an
+/// acknowledgement that is lost because the control node that forwards it leaves.
 struct Unacknowledging {
     bytes: usize,
     started: Arc<AtomicU32>,

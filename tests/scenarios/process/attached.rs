@@ -35,7 +35,8 @@ async fn read(output: &mut Output, bytes: u64, text: &mut [Vec<u8>; 2]) -> bool 
     true
 }
 
-/// This worker's log can hold only a seventh of the output.
+/// A program blocks while its reader is idle, and the reader then gets all of the output, although this
+/// worker's log can hold only a seventh of it.
 #[tokio::test(flavor = "multi_thread")]
 async fn program_writes_no_faster_than_it_is_read() {
     let worker = fixture().worker(CAPPED);
@@ -67,7 +68,8 @@ async fn program_writes_no_faster_than_it_is_read() {
     );
 }
 
-/// The worker's owner crashes, and the next owner leaves, while a lot of output is in flight.
+/// No output is lost or repeated when the worker's owner crashes and the next owner leaves while a lot of
+/// output is in flight.
 #[tokio::test(flavor = "multi_thread")]
 async fn output_resumes_when_worker_changes_owner() {
     let directory = tempfile::tempdir().unwrap();
@@ -128,7 +130,8 @@ async fn only_one_reader_is_attached_and_others_get_an_error() {
     alone.close_stdin().await.unwrap();
 }
 
-/// The first reader has acknowledged several megabytes, which the worker has then discarded.
+/// A second reader is refused once the first has acknowledged several megabytes, which the worker has then
+/// discarded. The first reader still gets all of the output.
 #[tokio::test(flavor = "multi_thread")]
 async fn late_reader_does_not_displace_first_reader() {
     let (program, mut output) = start(&fixture().worker(WORKER), shell("seq 1 2000000")).await;
@@ -143,7 +146,8 @@ async fn late_reader_does_not_displace_first_reader() {
     assert!(text[Stream::Stdout as usize] == numbers(2_000_000).as_bytes());
 }
 
-/// The task outlives its program until the output has been read.
+/// Writing to an exited program fails with `StdinClosed`, although its task lives on until the output has
+/// been read.
 #[tokio::test(flavor = "multi_thread")]
 async fn exited_program_refuses_input() {
     let (program, mut output) = start(&fixture().worker(WORKER), shell("echo all").open_stdin()).await;

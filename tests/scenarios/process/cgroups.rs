@@ -165,7 +165,7 @@ async fn processes_and_cgroups_of_dead_supervisor_are_removed() {
         assert!(Command::new("kill").args(["-KILL", parent_pid]).status().unwrap().success());
         if worker_is_away {
             until("the shell dies with its supervisor", async || processes(&leads).is_empty()).await;
-            // `setsid` may be in the middle of `exec`, when its command line is briefly empty.
+            // Poll, because `setsid` can be in the middle of `exec`, when its command line is briefly empty.
             until("the shell's children survive", async || processes(&sleeps).len() == 2).await;
             assert_eq!(parent.groups(), 2);
             worker = start_worker();

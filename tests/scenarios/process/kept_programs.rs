@@ -70,7 +70,7 @@ async fn finished(program: &Program) -> Exit {
 
 /// Asserts that `log` consists of consecutively numbered lines.
 fn assert_numbered(log: &str) {
-    // The shell also reports which signal killed its child.
+    // Skip the line in which the shell reports the signal that killed its child.
     let lines: Vec<&str> = log.lines().filter(|line| !line.contains("signal")).collect();
     let expected: Vec<String> = (1..=lines.len()).map(|number| format!("line {number}")).collect();
     assert_eq!(lines, expected);

@@ -166,7 +166,7 @@ async fn check_process_limit(name: &str, directory: &std::path::Path, policy: Po
     (fixture, means)
 }
 
-/// Requires root.
+/// Programs run with the configured user and group IDs. This test requires root.
 #[tokio::test(flavor = "multi_thread")]
 async fn as_another_user_programs_get_configured_ids() {
     let directory = tempfile::tempdir().unwrap();
@@ -182,7 +182,8 @@ async fn as_another_user_programs_get_configured_ids() {
     fixture.cluster.shutdown().await;
 }
 
-/// Requires root and a writable cgroup hierarchy.
+/// A cgroup enforces the process limit, and is removed afterwards. This test requires root and a writable
+/// cgroup hierarchy.
 #[tokio::test(flavor = "multi_thread")]
 async fn in_control_groups_process_limit_is_enforced_and_cleaned_up() {
     let directory = tempfile::tempdir().unwrap();

@@ -64,7 +64,8 @@ async fn stop_hangs_up_terminal_and_leaves_no_process() {
     let sleeps = marker(62);
     let program = fixture().run(WORKER, shell("PS1='> ' exec sh -i").terminal(24, 80)).await;
     wait_for_output(&program, "> ").await;
-    // A background job has its own process group, and this one ignores SIGHUP.
+    // Stopping the shell must also end a background job, even though the job has its own process group and
+    // ignores SIGHUP.
     program.write(format!("(trap '' HUP; sleep {sleeps}) &\n")).await.unwrap();
     until("the `sleep` process runs", async || !processes(&sleeps).is_empty()).await;
     program.stop(Duration::from_secs(3_600)).await.unwrap();

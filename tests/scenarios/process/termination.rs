@@ -106,7 +106,8 @@ async fn program_exit_kills_remaining_descendants() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn exited_orphans_are_reaped_while_program_runs() {
-    // A zombie stays in `/proc` until it is reaped. The second orphan is killed by a real-time signal.
+    // The script waits for each orphan to disappear from `/proc`, which happens only once it is reaped. The
+    // first orphan exits, and the second is killed by a real-time signal.
     let script = "for end in 'exit 1' 'kill -40 $$'; do orphan=$(sh -c \"$end\" & echo $!); \
                   while test -e /proc/$orphan; do sleep 0.02; done; done; exit 6";
     let program = fixture().shell(WORKER, script).await;

@@ -173,8 +173,8 @@ fn fit() -> Requirements {
     Requirements { selector: "crew".parse().unwrap(), ..Requirements::default() }
 }
 
-/// Halfway through, one of three workers stops finishing tasks. It crashes once it has reached its task
-/// limit.
+/// Halfway through the map, one of three workers stops finishing tasks, and crashes once it has reached its
+/// task limit. Every task still yields its result exactly once.
 #[tokio::test(flavor = "multi_thread")]
 async fn map_survives_worker_loss_and_yields_each_result_once() {
     const COUNT: u64 = 600;
@@ -216,7 +216,7 @@ async fn run_is_restarted_only_if_restarts_are_allowed() {
     let control = fixture.control().clone();
     assert_eq!(control.run::<Square>(Number::new(7)).await.unwrap(), 49);
 
-    // The worker crashes, and the caller has not allowed restarts.
+    // If the worker crashes and the caller has not allowed restarts, the run fails with `Lost`.
     let lost =
         tokio::spawn(control.run::<Square>(Number::new(ENDLESS)).patience(Duration::ZERO).into_future());
     until("the task runs", async || fixture.start_count(ENDLESS) == 1).await;
@@ -290,7 +290,8 @@ async fn abandoned_tasks_are_stopped_and_errors_are_descriptive() {
     fixture.cluster.shutdown().await;
 }
 
-/// The map has more tasks than the limit on stop requests that can be queued for disconnected workers.
+/// Dropping a map stops all its tasks, even if they outnumber the stop requests that can be queued for
+/// disconnected workers.
 #[tokio::test(flavor = "multi_thread")]
 async fn dropping_large_map_stops_all_its_tasks() {
     const COUNT: u32 = 2_000;

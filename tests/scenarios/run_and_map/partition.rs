@@ -73,7 +73,7 @@ impl Fixture {
     }
 }
 
-/// The deadline is much shorter than the time that the control node needs to declare the worker dead.
+/// The run fails with `TooLate` at its deadline, long before the control node declares the worker dead.
 #[tokio::test(flavor = "multi_thread")]
 async fn deadline_is_enforced_while_worker_is_unreachable() {
     let (mut fixture, network) = (Fixture::start(&[]).await, CuttableNetwork::default());

@@ -28,7 +28,8 @@ async fn endless_loop_times_out_without_disturbing_other_calls() {
     soon("the module is pushed", one.push(&greeting("greet", "1"))).await.unwrap();
     let mut events = cluster.control(&cluster.ring_owner("wh-w")).subscribe();
 
-    // Run the guest alone. On a busy machine, only one of the tries has to be fast.
+    // Time the guest with nothing else running. Only one of the three calls has to be fast, because the
+    // machine may be busy.
     let mut took = Vec::new();
     for client in [&one, &other, &one] {
         let begun = Instant::now();

@@ -132,7 +132,8 @@ async fn computing_task_is_limited_to_turn_time() {
     cluster.shutdown().await;
 }
 
-/// The turn limit is an hour, so that a slow machine cannot trigger it before the task limit.
+/// A task that waits for commands times out after `task_time`. `turn_time` is set to an hour, so that a slow
+/// machine cannot hit that limit first.
 #[tokio::test(flavor = "multi_thread")]
 async fn waiting_task_is_limited_to_task_time() {
     let limits = WasmLimits {

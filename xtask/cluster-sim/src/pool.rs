@@ -68,8 +68,8 @@ fn work(
     Ok(())
 }
 
-/// The time limit per simulated minute, about a hundred times the usual time. It catches runs that are stuck
-/// in a loop.
+/// The time limit per simulated minute, which catches runs that are stuck in a loop. It is about a hundred
+/// times what a simulated minute usually takes.
 ///
 /// The limit applies to CPU time where the platform reports it, because other programs may compete for the
 /// cores.

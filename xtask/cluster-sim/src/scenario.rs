@@ -48,9 +48,11 @@ const TOPICS_CONTROLS: usize = 4;
 /// One in this many seeds adds the topics workload to a scenario that uses the default workload.
 const SEEDS_FOR_TOPICS: u64 = 4;
 
-/// The length of a blackout round, and the times in it at which disks fill up and the blackout begins. A
-/// supervised simulation makes no changes in the second half of a round, so changes that were accepted while
-/// the disks were full must be persisted without a later write.
+/// The length of a blackout round. In each round, the disks fill up at `DISKS_FULL_AT` and the blackout
+/// begins at `BLACKOUT_AT`.
+///
+/// A supervised simulation makes no changes in the second half of a round. This checks that changes accepted
+/// while the disks were full are persisted even if no later write follows.
 const ROUND: Duration = Duration::from_secs(90);
 const DISKS_FULL_AT: Duration = Duration::from_secs(35);
 const DISKS_FULL_FOR: Duration = Duration::from_secs(20);
@@ -228,7 +230,7 @@ impl Scenario {
         sim.run_seed(seed, |cluster| self.play(cluster, seed, fault_time))
     }
 
-    /// Shrinks a failed run to fewer fault episodes that still violate a property.
+    /// Shrinks a failed run to a smaller set of injected faults that still violates a property.
     pub(crate) fn shrink(&self, report: &Report, minutes: u64) -> Report {
         let fault_time = Duration::from_secs(60 * minutes.saturating_sub(QUIET_MINUTES));
         self.sim(report.seed, minutes).shrink(report, &|cluster| self.play(cluster, report.seed, fault_time))

@@ -29,7 +29,7 @@ pub(crate) struct SeedResult {
     pub(crate) grants: u64,
     /// A human-readable account of the failure, for debugging.
     pub(crate) explanation: Option<String>,
-    /// The comma-separated numbers of the episodes that suffice to reproduce the violation.
+    /// The comma-separated numbers of the injected faults that suffice to reproduce the violation.
     pub(crate) only: Option<String>,
     /// Whether this is a preliminary result, which is sent again with an explanation after shrinking.
     #[serde(default)]

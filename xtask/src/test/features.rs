@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use crate::workspace::Package;
 
-/// The features that pull in a compiler as a dependency. Checking that dependency again takes longer than the
-/// rest of the crate.
+/// The features that pull in a compiler as a dependency. They are treated separately, because checking that
+/// dependency takes longer than checking the rest of the crate.
 const COMPILERS: &[&str] = &["wasm"];
 
 /// A selection of a package's features to build with.

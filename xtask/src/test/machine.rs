@@ -171,8 +171,8 @@ fn can_run_containers() -> bool {
         "-c",
         mount,
     ];
-    let has_groups = Path::new("/sys/fs/cgroup/devices").exists() // version 1
-        || Path::new("/sys/fs/cgroup/cgroup.controllers").exists(); // version 2
+    let has_groups = Path::new("/sys/fs/cgroup/devices").exists() // cgroup v1
+        || Path::new("/sys/fs/cgroup/cgroup.controllers").exists(); // cgroup v2
     has_groups && succeeds(Process::new("unshare").args(unshare))
 }
 

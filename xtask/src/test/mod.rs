@@ -1,8 +1,8 @@
 //! `cargo xtask test`: runs all checks that a change must pass. Continuous integration runs this task.
 //!
-//! The steps are data (`plan`), so they can be listed without running them. Each runs as a process
-//! (`process`) whose tests are counted (`tally`). The last line of output gives the numbers of passed, failed
-//! and skipped checks. Each test is one check, and so is each step that runs no tests.
+//! `plan` defines the steps as data, so they can be listed without running them. `process` runs each step,
+//! and `tally` counts its tests. The last line of output gives the numbers of passed, failed and skipped
+//! checks. Each test is one check, and so is each step that runs no tests.
 
 mod changed;
 mod features;

@@ -130,8 +130,10 @@ fn step(name: &str, action: Action) -> Step {
 }
 
 /// Returns the command that runs the tests, with all features so that optional code is tested too. It builds
-/// only the tests and the programs they start, since `clippy` has checked the other examples. Without nextest
-/// no test is skipped, and a test whose server is missing fails with advice on what to install.
+/// only the tests and the programs they start, since `clippy` has checked the other examples.
+///
+/// Skipping tests requires nextest. Without it, a test whose server is missing fails with advice on what to
+/// install.
 fn tests(workspace: &Workspace, tools: &Tools) -> Command {
     if tools.nextest {
         let mut command = Command::cargo(
@@ -151,9 +153,11 @@ fn tests(workspace: &Workspace, tools: &Tools) -> Command {
 }
 
 /// Returns the steps that check each library on its own, so that none relies on features that another crate
-/// enables. They use clippy instead of `cargo check`, which reuses earlier results and reports code that a
-/// feature set leaves unused. Each set takes half a minute, so only the smallest is checked, which is the
-/// most likely to break.
+/// enables.
+///
+/// The steps use clippy instead of `cargo check`, because clippy reuses earlier results and reports code that
+/// a feature set leaves unused. Each feature set takes half a minute, so only the smallest set is checked. It
+/// is the most likely to break.
 fn alone(workspace: &Workspace) -> Vec<Step> {
     let packages = workspace.libraries().into_iter();
     packages.filter_map(|package| Some(alone_with(package, *distinct_sets(package).first()?))).collect()
@@ -190,9 +194,9 @@ fn documentation() -> Command {
     command
 }
 
-/// Returns the action that type-checks the fuzz targets. It runs from the workspace root, with the
-/// workspace's profile and without the fuzzing flags, so that most dependencies are already checked. Those
-/// flags do not affect the check.
+/// Returns the action that type-checks the fuzz targets. It runs from the workspace root with the workspace's
+/// profile, so that cargo can reuse most checked dependencies. For the same reason it omits the fuzzing
+/// flags, which do not affect type checking.
 fn fuzz(workspace: &Workspace, tools: &Tools) -> Action {
     if !tools.cxx {
         return Action::Skip("no C++ compiler found for libFuzzer (Debian: apt-get install g++)".to_owned());

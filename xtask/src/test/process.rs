@@ -19,7 +19,7 @@ pub(super) fn run(command: &Command, workspace: &Workspace) -> Result<(), String
 pub(super) fn run_tests(command: &Command, workspace: &Workspace) -> Result<Tally, (Tally, String)> {
     let mut process = process(command, workspace);
     if stderr().is_terminal() {
-        // Cargo sees only a pipe, but its output ends up in a terminal.
+        // Force colours, because cargo sees only a pipe although its output ends up in a terminal.
         process.env("CARGO_TERM_COLOR", "always");
     }
     let (status, tally) = run_counting(&mut process)

@@ -1,8 +1,8 @@
-//! Checks that randomness enters the code only through a few listed places, the seams.
+//! Checks that randomness enters the code only through a few listed places, called *seams*.
 //!
 //! The simulator replaces exactly these seams, so any other source of randomness makes a run impossible to
-//! replay. Clippy bans clocks by their full path (`clippy.toml`). That does not work for random numbers,
-//! which have too many names across features, traits and crates.
+//! replay. Clocks need no such rule, because `clippy.toml` bans them by their full path. Random number
+//! sources have too many names across features, traits and crates for that approach.
 
 use super::Violation;
 use super::allow::{Allowed, Banned};

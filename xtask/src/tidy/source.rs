@@ -125,7 +125,7 @@ pub(super) fn list_files(root: &Path, directory: &Path, paths: &mut Vec<String>)
     for path in entries {
         let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
         if name == ".git" {
-            // `.git` is a directory, or in a linked worktree a file that contains a local path.
+            // Skip `.git` even if it is a file, as in a linked worktree, where it contains a local path.
             continue;
         }
         if path.is_dir() && !path.is_symlink() {

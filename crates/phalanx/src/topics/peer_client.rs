@@ -15,7 +15,8 @@ use phalanx_topics::{Answer, Exchange, Now, Question};
 /// The deadline for another control node's response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a request is retried after the link is lost. Membership soon determines whether the node is dead.
+/// How long a request is retried after the link is lost. This is short because the membership protocol soon
+/// determines whether the node is dead.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The in-flight requests to other control nodes, about topics and about shared subscriptions.
@@ -70,8 +71,8 @@ struct InFlight<Class> {
     class: PhantomData<fn() -> Class>,
     control: ControlService,
     pending: FuturesUnordered<BoxFuture<'static, (u64, NodeId, Answer)>>,
-    /// The number of the latest request to each node. An older request may still be pending for an earlier
-    /// boot of that node.
+    /// The number of the latest request to each node. Only its response counts, because an older request may
+    /// still be pending from before that node restarted.
     last: BTreeMap<NodeId, u64>,
     sent: u64,
 }

@@ -48,7 +48,8 @@ impl PeerHandler {
                 Err(_) => {}
             }
         }
-        // The node is stopping. A refusal would wrongly signal that it does not support topics.
+        // The node is stopping, so never respond. A refusal would wrongly signal that the node does not
+        // support topics.
         pending().await
     }
 }

@@ -7,8 +7,9 @@ use std::task::{Context, Poll, Waker};
 use phalanx_topics::Message;
 use tokio::time::Instant;
 
-/// The maximum number of queued messages, beyond which the oldest are dropped. Another control node sends up
-/// to 4,096 at once, and a subscriber that keeps up with the publishers must not lose any.
+/// The maximum number of queued messages, beyond which the oldest are dropped. It is well above the 4,096
+/// that another control node can send at once, so that a subscriber that keeps up with the publishers loses
+/// none.
 const MESSAGES_MAX: usize = 16_384;
 
 /// The maximum total size of queued messages, beyond which the oldest are dropped.
@@ -72,8 +73,8 @@ impl Queue {
         self.lock().missed += count;
     }
 
-    /// Returns whether the queue accepts messages that could wait elsewhere. Half of it is reserved for those
-    /// that cannot.
+    /// Returns whether the queue is less than half full. Messages that can wait elsewhere are only queued
+    /// while this holds, which reserves the other half for messages that cannot wait.
     pub(super) fn has_capacity(&self) -> bool {
         let inner = self.lock();
         inner.messages.len() < MESSAGES_MAX / 2 && inner.bytes < BYTES_MAX / 2

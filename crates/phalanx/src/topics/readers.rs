@@ -9,7 +9,7 @@ use phalanx_topics::{Delivery, Exchange, Filter, Message, Now, SubscriberId, Top
 use super::queue::{Queue, QueuedMessage};
 
 /// The maximum number of topics tracked per subscriber to avoid duplicates while it catches up on retained
-/// messages. On further topics, a message may arrive both live and as retained.
+/// messages. Beyond this limit, a message may arrive twice: once live and once as retained.
 const SEEN_MAX: usize = 16_384;
 
 /// How long after catching up a subscriber still receives retained messages that arrive late from other

@@ -7,8 +7,8 @@ use crate::runtime::store::Store;
 use crate::runtime::store_writer::StoreWriter;
 use crate::runtime::stored;
 
-/// The minimum delay before changes are persisted: short enough for a full cluster stop, without loading the
-/// disk.
+/// The minimum delay before changes are persisted. It is short enough that a full cluster stop loses little,
+/// and long enough to put little load on the disk.
 const STORE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The limit on the rate at which retained messages are persisted. Each write is a full snapshot.
@@ -16,7 +16,8 @@ const BYTES_PER_SECOND: u64 = 1_000_000;
 
 pub(super) struct RetainedStore {
     store_writer: StoreWriter,
-    /// The exchange's change count that is already persisted, or will be at `at`.
+    /// The value of the exchange's change counter that is already persisted, or will be by the write
+    /// scheduled for `at`.
     changes: u64,
     at: Option<Instant>,
     interval: Duration,

@@ -59,8 +59,9 @@ pub(crate) struct ServiceContext {
 }
 
 impl ServiceContext {
-    /// Derives the key for filter fingerprints, which only this cluster's control nodes can compute. It is
-    /// never sent, and survives secret rotation so that nodes keep recognizing each other's filters.
+    /// Derives the key for filter fingerprints. Only this cluster's control nodes can compute the key, and it
+    /// is never sent. It stays the same when the secret is rotated, so that nodes keep recognizing each
+    /// other's filters.
     fn key(&self) -> [u8; 16] {
         let seal = self.seal.lasting(b"phalanx topics 1").expect("a control node has the key of its cluster");
         let mut key = [0; 16];
@@ -149,8 +150,8 @@ impl Service {
                     }
                 },
                 Some(response) = self.peer_client.next() => response.apply(self.now(), &mut self.exchange),
-                // Handle completions before new input, or a client whose write once had to wait would starve
-                // while others publish.
+                // Handle completed writes before new input. Otherwise a client with a pending write would
+                // starve while other clients publish.
                 completion = next_completion(self.broker.as_mut()) => {
                     let now = self.now();
                     if let Some(broker) = &mut self.broker {
@@ -226,7 +227,8 @@ impl Service {
                 self.wait_for(waiting, done);
             }
             Input::CatchUp(id) if self.exchange.knows_retained() => {
-                // Otherwise the subscriber would receive a just-arrived retained message twice.
+                // Deliver newly arrived retained messages before the catch-up, or the subscriber would
+                // receive them twice.
                 self.deliver_retained(now);
                 self.readers.catch_up(now, &self.exchange, id);
             }
@@ -377,8 +379,8 @@ impl Service {
         {
             let _ = first.remove().0.send(Err(TopicPublishError::Unconfirmed));
         }
-        // Flush the broker last, because it sends the results of the steps above. It can also produce more
-        // work for the steps below.
+        // Flush the broker after the steps above, because it sends their results. Flushing can in turn
+        // produce work for the steps below.
         let clients = self.broker.as_mut().and_then(|broker| broker.flush(now, &mut self.exchange));
         self.deliver_from_clients();
         self.report_not_retained();
@@ -392,7 +394,7 @@ impl Service {
     }
 }
 
-/// Returns the boots in `known` whose nodes are alive.
+/// Returns the entries of `known` whose nodes are in `live`.
 fn live_boots(known: Vec<Boot>, live: &[NodeId]) -> Vec<Boot> {
     known.into_iter().filter(|boot| live.contains(&boot.node)).collect()
 }
@@ -410,9 +412,8 @@ fn now(wall_clock: &dyn WallClock) -> Now {
     Now { at: Instant::now().into_std(), unix_ms: wall_clock.unix_ms() }
 }
 
-// Pagination of retained messages.
-
-/// The size in bytes at which a page is complete. The last message may exceed it.
+/// The size in bytes at which a page of retained messages is complete. The page's last message may take it
+/// over this size.
 const PAGE_BYTES_MAX: usize = 512 << 10;
 
 /// The maximum number of retained messages per page.

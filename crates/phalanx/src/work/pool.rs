@@ -22,8 +22,8 @@ use crate::workforce::{Workforce, requiring};
 /// How long a task waits for a worker before the reason is logged.
 const LOG_WAIT_AFTER: Duration = Duration::from_secs(10);
 
-/// The control node's components that a run or map uses. They do not keep the node alive: it stops when its
-/// last handle is dropped, even if tasks are running.
+/// The control node's components that a run or map uses. These handles do not keep the node alive: the node
+/// stops when its last `Control` is dropped, even if tasks are running.
 pub(super) struct NodeHandles {
     pub(super) service: ControlService,
     pub(super) spawn: Arc<NodeSpawn>,
@@ -36,7 +36,8 @@ pub(super) struct WorkerPool {
     pub(super) handles: NodeHandles,
     pub(super) options: Options,
     pub(super) orphans: Orphans,
-    /// The caller's trace, captured because its tasks are driven from other async tasks.
+    /// The caller's trace context. It is captured here because the tasks are driven from other async tasks,
+    /// which lack that context.
     trace: Option<TraceParent>,
     class: ClassId,
     scheduler: Mutex<Scheduler>,

@@ -109,8 +109,8 @@ impl<C: JobClass> TaskRunner<C> {
 
     async fn attempt(&self, slot: Slot) -> Attempt<C> {
         let worker = slot.worker().clone();
-        // Only the deadline may interrupt the start. Otherwise a task could start without its ID being known,
-        // and could not be stopped.
+        // Cancellation must not interrupt the start; only the deadline can. Otherwise a task could start
+        // without this runner learning its ID, and could never be stopped.
         let handle = match slot.handle_near(self.due).await {
             Ok(handle) => handle,
             Err(reason) => {
@@ -162,8 +162,8 @@ fn failure<E>(worker: NodeId, error: TaskError<E>) -> RunError<E> {
     RunError::Ended { worker, end }
 }
 
-/// Returns whether other workers would refuse the task for the same reason. A missing class does not count,
-/// because the worker was chosen from a stale list.
+/// Returns whether other workers would refuse the task for the same reason. A missing job class is not
+/// permanent, because it only means that the worker was chosen from a stale list.
 fn is_permanent(reason: &Reason) -> bool {
     matches!(reason, Reason::NotSupported | Reason::TooLarge { .. } | Reason::Malformed | Reason::Panicked(_))
 }

@@ -21,21 +21,21 @@ const LIST_TTL_FACTOR: u32 = 20;
 /// How long a worker gets no new task after it refused one or was lost with one.
 const COOLDOWN: Duration = Duration::from_secs(1);
 
-/// How long to wait for an eligible worker if there was one before. A restarting worker is back within
-/// seconds.
+/// How long to wait for an eligible worker if this scheduler has already started a task. The wait covers a
+/// worker restart, which takes seconds.
 const WORKER_RETURN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long to wait for the workers of an unreachable control node, which soon fail over to another.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// The cluster size from which the top-ranked workers are about equally good, so that each of them gets a
-/// task from one ranking.
+/// The number of workers from which one ranking is reused for several tasks, one per top-ranked worker. In a
+/// cluster this large, the top-ranked workers are about equally good.
 const LARGE: usize = 8 * Preferences::RANKED_MAX;
 
 /// The scheduler's decision for the next task.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Next {
-    /// Start the task on this boot of this worker.
+    /// Start the task on this worker, which must still have this generation.
     Start(NodeId, Generation),
     /// Fetch the list of workers, then try again.
     List,
@@ -75,7 +75,8 @@ pub(super) struct Scheduler {
 
 impl Scheduler {
     pub(super) fn new(requirements: Requirements, preferences: Preferences, per_worker_max: u32) -> Self {
-        // A worker that refuses a task cools down, so the rest of the ranking is needed only for later tasks.
+        // Rank as many workers as possible, for use by later tasks. A refused task does not need the ranking,
+        // because the cooldown excludes the worker that refused it.
         let preferences = preferences.ranked(Preferences::RANKED_MAX);
         Self {
             excluded: requirements.excluded.clone(),

@@ -27,8 +27,8 @@ const HANDSHAKE: &[u8] = b"\x82\xa7Command\xa9handshake\xa3Seq\x00\x81\xa7Versio
 /// The empty `Error` field of a successful RPC response.
 const NO_ERROR: &[u8] = b"\xa5Error\xa0";
 
-/// `{Command: join, Seq: 1}` and the part of `{Existing: [address], Replay: false}` before the address.
-/// `JOIN_END` is the rest.
+/// The start of the RPC join request in MessagePack: `{Command: join, Seq: 1}`, then
+/// `{Existing: [address], Replay: false}` up to the address. `JOIN_END` follows the address.
 const JOIN: &[u8] = b"\x82\xa7Command\xa4join\xa3Seq\x01\x82\xa8Existing\x91";
 const JOIN_END: &[u8] = b"\xa6Replay\xc2";
 

@@ -17,7 +17,7 @@ const GOSSIP: u8 = 2;
 /// A UDP packet between two members.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Packet<'a> {
-    /// A request for a link, with the sender's boot.
+    /// A request for a link, with the sender's name and generation.
     Hello(Boot),
     /// The response to `Hello`, which establishes the link.
     Welcome(Boot),

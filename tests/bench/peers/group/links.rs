@@ -22,8 +22,8 @@ use super::frame::{self, Packet};
 /// The capacity of the send queue of each TCP connection.
 const SYNC_QUEUE_CAPACITY: usize = 16;
 
-/// How long a TCP connection may be idle before it is closed. A member exchanges state with only a few peers
-/// at a time.
+/// How long a TCP connection may be idle before it is closed. Few connections need to stay open, because a
+/// member exchanges state with only a few peers at a time.
 const IDLE_MAX: Duration = Duration::from_secs(1);
 
 /// The number of `Hello` packets to send to an address before giving up.
@@ -178,8 +178,8 @@ impl Links {
 
     async fn write_all(&self, address: SocketAddr, mut waiting: mpsc::Receiver<Bytes>) -> io::Result<()> {
         let mut stream = TcpStream::connect(address).await?;
-        // The first message follows the name immediately. Nagle's algorithm would delay it until the name is
-        // acknowledged.
+        // Disable Nagle's algorithm, which would hold back the first message until the node name that
+        // precedes it is acknowledged.
         stream.set_nodelay(true)?;
         frame::write(&mut stream, self.boot.node.as_str().as_bytes()).await?;
         while let Some(payload) = next(&mut waiting).await {

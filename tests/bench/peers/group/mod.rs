@@ -27,16 +27,17 @@ use crate::order::{Measurement, Order};
 /// The number of members on each side.
 pub(crate) const MEMBERS: usize = 64;
 
-/// The number of members that join before the group waits to converge. If all join within a second, Serf
-/// agents miss some joins and learn of them a minute later. The benchmark measures propagation time, not how
-/// often that happens.
+/// The number of members that join at once, after which the benchmark waits for convergence. If all joined
+/// within a second, Serf agents would miss some joins and learn of them a minute later. That would distort
+/// the propagation time that this benchmark measures.
 const WAVE: usize = 8;
 
 /// The index of the member to kill. Any member will do except the first, through which the others join.
 const LOST: usize = MEMBERS / 2;
 
-/// How long the members may take to agree on a join or a failure. A Serf agent that misses a gossip message
-/// catches up at its next full state exchange, which happens once a minute at this group size.
+/// How long the members may take to agree on a join or a failure. It exceeds a minute, because a Serf agent
+/// that misses a gossip message only catches up at its next full state exchange. At this group size, that
+/// happens once a minute.
 const AGREE_MAX: Duration = Duration::from_secs(90);
 
 /// The membership implementation to measure.

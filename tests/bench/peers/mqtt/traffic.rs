@@ -18,7 +18,7 @@ use crate::Failure;
 const MESSAGES_BYTES: usize = 64 << 10;
 const ACKNOWLEDGEMENTS_BYTES: usize = 1 << 10;
 
-/// A client's connection, which one order at a time locks.
+/// A client's connection. It is locked by the order that is currently running.
 pub(super) type Connection = Arc<Mutex<TcpStream>>;
 
 /// The QoS, batching and fan-out of the workload.

@@ -33,11 +33,12 @@ const CALL_BYTES: usize = 64;
 /// The runtime on which callers run, and the handler that they call.
 #[derive(Clone, Copy)]
 pub(crate) enum Callers {
-    /// On the framework's runtime, as the baselines' callers share a runtime with their I/O.
+    /// Callers run on the framework's runtime. This matches the baselines, whose callers share a runtime with
+    /// their I/O.
     Framework,
-    /// On the application's own tokio runtime.
+    /// Callers run on the application's own tokio runtime.
     Elsewhere,
-    /// On the framework's runtime, calling a handler that waits for another task.
+    /// Callers run on the framework's runtime, and call a handler that waits for another task.
     Delegating,
 }
 
@@ -254,7 +255,8 @@ impl Client for ControlClient {
     }
 }
 
-/// A caller that sends typed requests through the full framework, including deadlines and fencing.
+/// A caller that sends typed requests through the full framework, including deadlines and fencing-token
+/// checks.
 #[derive(Clone)]
 struct Requests {
     worker: WorkerHandle,

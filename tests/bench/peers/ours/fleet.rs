@@ -10,8 +10,8 @@ use crate::order::{Measurement, Order};
 /// The number of processes that host the workers.
 const HOSTS: usize = 4;
 
-/// The number of host processes for 50,000 workers. Each worker has one or two sockets, and a process may
-/// have 20,000 open files.
+/// The number of host processes for 50,000 workers. This many are needed because each worker has one or two
+/// sockets, and a process is limited to 20,000 open files.
 const LARGE_FLEET_HOSTS: usize = 8;
 
 /// The control node and worker processes of a large cluster.

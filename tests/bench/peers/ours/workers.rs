@@ -26,8 +26,8 @@ const ATTACHING_MAX: usize = 32;
 /// How long one worker may take to become ready, or all workers to get a new owner.
 const ATTACH_MAX: Duration = Duration::from_secs(240);
 
-/// How often to poll the workers' owners. Polling thousands of workers takes a millisecond or more of CPU
-/// time away from the control nodes.
+/// How often to poll the workers' owners. Polls are infrequent, because each one takes a millisecond or more
+/// of CPU time away from the control nodes when there are thousands of workers.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Executes orders that start and monitor workers. `arguments` are the secret, the comma-separated control

@@ -21,8 +21,7 @@ use crate::protocol::{DockerAccess, IMAGE};
 /// The default socket of the Docker daemon.
 const DEFAULT_SOCKET: &str = "/var/run/docker.sock";
 
-/// The timeout of API requests in seconds, the timeout for a private daemon to start, and the interval at
-/// which it is polled.
+/// The timeout of Docker API requests, in seconds.
 const API_TIMEOUT_S: u64 = 60;
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const START_INTERVAL: Duration = Duration::from_millis(100);

@@ -1,8 +1,8 @@
 //! The parent's checks for the optional scenarios (`--with`).
 //!
-//! Each scenario has a file of the same name in four places: `protocol` defines its messages,
-//! `node/scenarios` implements it on the nodes, this directory checks its results, and `demo/scenarios`
-//! drives it. It also has a `Scenario` variant in the options, and a section in the report.
+//! Each scenario has a module in four places: `protocol` defines its messages, `node/scenarios` implements it
+//! on the nodes, this directory checks its results, and `demo/scenarios` drives it. A scenario also has a
+//! `Scenario` variant in the options, and a section in the report.
 //!
 //! The WebAssembly and container scenarios consist of operations. Each worker runs one operation of each kind
 //! at a time. The operations are sent through the control nodes in turn, and the parent checks every outcome.

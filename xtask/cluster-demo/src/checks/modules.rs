@@ -11,7 +11,8 @@ use serde::Serialize;
 use super::Failure;
 use crate::protocol::{ModuleOperation, ModuleOutcome, Signed, VERSIONS};
 
-/// The number of verified calls between steps. With many workers, they take a few seconds.
+/// The number of verified calls between two steps, such as a push and a version switch. With many workers,
+/// these calls take a few seconds.
 const CALLS_PER_STEP: u32 = 20;
 
 /// The results of the WebAssembly scenario.

@@ -14,11 +14,11 @@ pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 pub(crate) enum Condition {
     /// Some control node has reported the named control node as down.
     Down(String),
-    /// Every surviving worker that `control` hosted has a proxy on another control node.
+    /// Every surviving worker that `control` hosted is now hosted by another control node.
     Rehosted { control: String, workers: BTreeSet<String> },
     /// The named worker, which was connected, has been reported as not connected.
     NotConnected(String),
-    /// The named new worker has a proxy.
+    /// A control node hosts the named new worker.
     Placed(String),
     /// Every control node sees that the named new control node owns partitions.
     Active(String),

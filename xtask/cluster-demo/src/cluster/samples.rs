@@ -11,8 +11,8 @@ const SECONDS_MAX: usize = 3_600;
 /// The maximum number of raw latencies to keep for the current second. Far above the demo's request rate.
 const OPEN_MAX: usize = 100_000;
 
-/// The histogram's resolution. Each value below this has its own bucket, and each power of two above it is
-/// split into this many buckets, which keeps the error below 1 %.
+/// The histogram's resolution. Each value below `SUB_BUCKETS` has its own bucket. Above that, each power of
+/// two is split into this many buckets, which keeps the error below 1 %.
 const SUB_BUCKETS: u64 = 128;
 
 /// The request statistics of one second.

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::protocol::Handled;
 
-/// The number of ended tasks whose sequence numbers are kept: many minutes of work, or about ten megabytes.
-/// Older tasks are only counted.
+/// The number of ended tasks whose sequence numbers are kept. This covers many minutes of work and takes
+/// about ten megabytes. Older tasks are only counted.
 const ENDED_MAX: usize = 50_000;
 
 /// Whether an event had been handled before.

@@ -1,5 +1,6 @@
-//! Fault injection: killing, adding and draining nodes while the workload runs. The `begin_*` methods only
-//! start a change. The script then waits for the result, whereas a key press watches it in the background.
+//! Fault injection: killing, adding, draining and freezing nodes while the workload runs. The `begin_*`
+//! methods only start a change. If the script started the change, it waits for the result. If a key press
+//! did, the result is watched in the background.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -206,8 +207,9 @@ const FREEZE_TIME: Duration = Duration::from_secs(20);
 /// The timeout for the membership views to agree after the frozen node resumes.
 const AGREE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long the views must keep agreeing. They can agree by chance before the resumed node notices the
-/// elapsed time, and a suspicion takes a few seconds to be reported.
+/// How long the membership views must keep agreeing. A single check is not enough: the views can agree by
+/// chance before the resumed node notices the elapsed time, and a suspicion takes a few seconds to be
+/// reported.
 const AGREE_DURATION: Duration = Duration::from_secs(8);
 
 /// How long to watch for a worker with two hosts after the cluster has settled.

@@ -71,7 +71,7 @@ pub(crate) struct Demo {
     pub(crate) job: Option<Job>,
     pub(crate) topics: Option<Topics>,
     pub(crate) data: Option<Data>,
-    /// Publishes the listener addresses and publishing instructions of `topics` to the MQTT clients.
+    /// Sends the MQTT clients the listener addresses and publishing instructions from the `topics` field.
     pub(crate) fleet: watch::Sender<Fleet>,
     /// The optional features that nodes are started with.
     pub(crate) drivers: Drivers,
@@ -83,7 +83,7 @@ pub(crate) struct Demo {
     pub(crate) changed_at: Instant,
     /// Whether files are being sent to workers.
     pub(crate) is_working: bool,
-    /// Whether keys can change the cluster. False while the script runs.
+    /// Whether key presses can change the cluster. False while the script runs.
     pub(crate) accepts_keys: bool,
     pub(crate) peers: Vec<String>,
     /// The TCP transports that nodes listen on.
@@ -421,8 +421,6 @@ impl Demo {
     }
 }
 
-// Waiting for cluster conditions, either inline or in the background.
-
 /// The maximum number of background watches, which bounds memory when a key is held down.
 const WATCHES_MAX: usize = 100;
 
@@ -486,8 +484,6 @@ impl Demo {
         after_ms
     }
 }
-
-// Handling of Ctrl-C and `SIGTERM`.
 
 /// Returns a channel that receives a message on Ctrl-C or `SIGTERM`, so that the demo can stop the cluster
 /// and restore the terminal.

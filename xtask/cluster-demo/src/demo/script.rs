@@ -11,7 +11,7 @@ use crate::cluster::Condition;
 use crate::options::{Options, Scenario};
 use crate::report::{Findings, KilledControl, Report};
 
-/// The timeouts for the cluster to form, and for the remaining work to finish.
+/// The timeout for the cluster to form.
 const FORM_TIMEOUT: Duration = Duration::from_secs(30);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 

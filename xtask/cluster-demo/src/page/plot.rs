@@ -5,23 +5,23 @@ use std::fmt::Write;
 use crate::cluster::{Change, Second, Snapshot};
 use crate::demo::Mark;
 
-/// The width of every plot, and the margins for labels, in SVG user units.
+/// The width of every plot, in SVG user units. `LEFT` and `RIGHT` are the margins for labels.
 const WIDTH: f64 = 900.0;
 const LEFT: f64 = 170.0;
 const RIGHT: f64 = 110.0;
 
-/// The height of the latency plot, its bottom margin for the time axis, and its top margin for the mark
-/// numbers.
+/// The height of the latency plot. `BELOW` is the margin for the time axis, and `ABOVE` is the margin for the
+/// mark numbers.
 const HEIGHT: f64 = 300.0;
 const BELOW: f64 = 40.0;
 const ABOVE: f64 = 24.0;
 
-/// The range of the latency axis, in microseconds. The axis is logarithmic, because latencies span several
-/// orders of magnitude.
+/// The lower end of the latency axis in microseconds, which extends to `CEILING_US`. The axis is logarithmic,
+/// because latencies span several orders of magnitude.
 const FLOOR_US: f64 = 100.0;
 const CEILING_US: f64 = 10_000_000.0;
 
-/// The height of a row in a bar chart, and of the bar in it.
+/// The height of a row in a bar chart. `BAR` is the height of the bar in it.
 const ROW: f64 = 30.0;
 const BAR: f64 = 20.0;
 

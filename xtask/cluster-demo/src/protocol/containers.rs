@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 #[cfg(all(feature = "docker", unix))]
 pub(crate) const IMAGE: &str = "phalanx-demo:1";
 
-/// The exit codes of a container that fails on purpose, and of one that was stopped.
+/// The exit code of a container that fails on purpose. A stopped container exits with `STOPPED_WITH`.
 const FAILS_WITH: i64 = 7;
 const STOPPED_WITH: i64 = 5;
 

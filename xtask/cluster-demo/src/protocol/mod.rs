@@ -55,7 +55,8 @@ pub(crate) enum Order {
 pub(crate) enum Notice {
     /// The node has started.
     Ready,
-    /// The node's boot, the control nodes that it sees as alive, and those that own partitions.
+    /// The node's name and generation, the control nodes that it sees as alive, and those that own
+    /// partitions.
     Cluster { boot: String, alive: Vec<String>, active: Vec<String> },
     /// The sender has detected that the control node `node` is down.
     Down { node: String },

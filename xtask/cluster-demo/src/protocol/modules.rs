@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// The names of the demo's module and of its exported function.
+/// The name of the demo's module.
 #[cfg(feature = "wasm")]
 pub(crate) const MODULE: &str = "words";
 #[cfg(feature = "wasm")]

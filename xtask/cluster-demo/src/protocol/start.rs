@@ -4,7 +4,8 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-/// The environment variable that holds the cluster's secret. Other users could read it from the command line.
+/// The environment variable that holds the cluster's secret. The secret is not an argument, because other
+/// users can read a process's command line.
 pub(crate) const SECRET_VARIABLE: &str = "PHALANX_DEMO_SECRET";
 
 /// The TCP transports on which nodes accept links.

@@ -20,8 +20,8 @@ pub(crate) fn extend(runs: &mut Vec<Run>, number: u64) {
 /// The parent's current instructions to all publishers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PublishPlan {
-    /// The number of subscriptions so far. A message published in a round must reach every subscriber of that
-    /// round or an earlier one. Nothing is published in round 0.
+    /// The current round, which is the number of subscriptions so far. A message published in a round must
+    /// reach every subscriber that joined in that round or an earlier one. Nothing is published in round 0.
     pub(crate) round: u64,
     /// Whether publishers must stop.
     pub(crate) is_over: bool,

@@ -13,7 +13,7 @@ use crate::options::{Options, Scenario};
 pub(crate) struct KilledControl {
     /// Milliseconds until another control node reported it down.
     pub(crate) detected_ms: u64,
-    /// Milliseconds until all its workers had a new proxy.
+    /// Milliseconds until another control node hosted each of its workers.
     pub(crate) rehosted_ms: u64,
     /// The number of workers that it hosted, all of which moved.
     pub(crate) proxies_moved: usize,
@@ -60,7 +60,7 @@ pub(crate) struct JoinedControl {
 /// The measurements after a worker joined.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(crate) struct JoinedWorker {
-    /// Milliseconds from the worker's start until it had a proxy.
+    /// Milliseconds from the worker's start until a control node hosted it.
     pub(crate) ready_ms: u64,
 }
 
@@ -138,7 +138,7 @@ pub(crate) struct FrozenControl {
     pub(crate) node: String,
     /// Milliseconds until another control node reported it down.
     pub(crate) detected_ms: u64,
-    /// Milliseconds until all its workers had a proxy on another node.
+    /// Milliseconds until another control node hosted each of its workers.
     pub(crate) rehosted_ms: u64,
     /// Milliseconds until every worker was hosted by its owner in the new ring, or `None` on timeout.
     pub(crate) settled_ms: Option<u64>,

@@ -51,8 +51,8 @@ pub(super) async fn listen(
         let address = listener.local_addr().unwrap_or(listen);
         if sender.send(Ok(address)).is_ok() {
             if has_rules {
-                // Load the rules first, or early clients would be wrongly denied. They wait in the listen
-                // backlog until then.
+                // Load the access rules before accepting, or early clients would be wrongly denied. Until the
+                // rules are loaded, clients wait in the listen backlog.
                 rules::follow(&acceptor.inbox).await;
             }
             accept(&*listener, &acceptor, &*spawn).await;

@@ -18,7 +18,7 @@ pub(crate) enum Holder<'a> {
 }
 
 impl Holder<'_> {
-    /// Returns the password's prefix. A new derivation scheme gets a new number.
+    /// Returns the password's prefix, which includes the version number of the derivation scheme.
     fn prefix(self) -> &'static str {
         match self {
             Self::Client(_) => "p1-",

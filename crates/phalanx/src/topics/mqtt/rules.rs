@@ -68,7 +68,8 @@ impl RuleTable {
     /// Waits until this node has synced the rules with the other control nodes.
     async fn wait_synced(&self, inbox: &Inbox) {
         inbox.wait_formed().await;
-        // A round trip to the metadata driver ensures that it has seen the current members.
+        // Discard the list. The round trip to the metadata driver only ensures that the driver has seen the
+        // current members.
         self.list().await;
         self.0.wait_synced().await;
     }
@@ -99,7 +100,7 @@ pub(super) async fn follow(inbox: &Inbox) {
         let mut changes = table.0.changes();
         changes.mark_unchanged();
         let rules = table.list().await;
-        // A stopping node has no clients.
+        // Sending fails only if the node is stopping. It then has no clients that need the rules.
         if send_rules(inbox, &rules).await.is_ok() {
             let forwarding = table.forward_changes(inbox.clone(), changes, rules);
             inbox.context().spawn.spawn_topics(Box::pin(forwarding));
@@ -158,7 +159,7 @@ fn decode(value: &[u8]) -> Option<Rule> {
 mod tests {
     use super::*;
 
-    /// Later versions must be able to read stored rules.
+    /// The encoding of a rule must not change, because later versions must be able to read stored rules.
     #[test]
     fn rule_format_is_pinned() {
         let rule = Rule::new(Who::Client("c".to_owned()), Action::Subscribe, "a/%c").unwrap();

@@ -15,8 +15,9 @@ const SPARE_FILES: usize = 256;
 /// The maximum number of concurrent handshakes.
 const HANDSHAKES_MAX: usize = 1_024;
 
-/// How long a handshake is protected from eviction, however many clients are waiting. After an outage all
-/// clients reconnect at once, and a busy machine must not abort the handshakes that it has started.
+/// How long a handshake is protected from eviction, however many clients are waiting. Without this
+/// protection, a busy machine would abort the handshakes that it has started when all clients reconnect after
+/// an outage.
 const GRACE: Duration = Duration::from_secs(3);
 
 /// The interval at which a new client checks for a free handshake slot.

@@ -137,7 +137,7 @@ async fn password_grants_own_topics_and_rules_grant_others() {
     let rule = TopicRule::new(Who::Client("device".to_owned()), TopicAction::Both, "plant/#").unwrap();
     topics.allow(&rule).await.unwrap();
     assert_eq!(topics.rules().await, std::slice::from_ref(&rule));
-    // The rule reaches the service a moment later.
+    // Retry, because the rule reaches the service asynchronously.
     let allowed = async { while device.subscribe("plant/heat").await != 0 {} };
     timeout(TIMEOUT, allowed).await.unwrap();
     device.publish("plant/heat", "21").await;
@@ -153,7 +153,7 @@ async fn user_rules_apply_only_to_authenticated_users() {
     topics.allow(&rule).await.unwrap();
     let address = topics.listen_mqtt(Mqtt::tcp(loopback())).await.unwrap();
     let (device, anna) = (topics.mqtt_password("device"), topics.mqtt_user_password("anna"));
-    // Each client sends the user name `anna`.
+    // Each client sends the user name `anna`, but only those with Anna's password get her permissions.
     for (id, password, code) in [("device", &device, 0x80), ("anna:phone", &anna, 0), ("", &anna, 0)] {
         let mut client = Device::tcp(address).await;
         assert_eq!(client.connect(id, Some(password)).await, ACCEPTED);

@@ -28,7 +28,8 @@ const PIPE_BYTES: usize = 64 << 10;
 /// The maximum size of a chunk. The worker's other clients get a turn after each chunk.
 const CHUNK_BYTES_MAX: usize = 16 << 10;
 
-/// The number of chunks, from all clients, queued for the stream. Further data stays in the mailboxes.
+/// The maximum number of chunks queued for the stream, across all clients. Further data stays in the clients'
+/// mailboxes.
 const CHUNKS_MAX: usize = 8;
 
 /// The placeholder address for a worker whose link has none.
@@ -75,7 +76,7 @@ struct WorkerClients {
 /// The inbound side of a worker client's connection.
 struct Inbound {
     pipe: WriteHalf<DuplexStream>,
-    /// The number of additional bytes that the client will accept.
+    /// The client's flow-control credit: the number of additional bytes that it will accept.
     credit: Arc<Semaphore>,
 }
 

@@ -24,8 +24,8 @@ pub(super) type Writer = WriteHalf<Box<dyn ByteStream>>;
 /// How long a closing client may take to read its final packet.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long a client may read nothing before it counts as lost. The OS reports progress only every 128 KiB or
-/// so, which can take over a minute on a slow network.
+/// How long a client may read nothing before it counts as lost. This is long because the OS reports progress
+/// only every 128 KiB or so, which can take over a minute on a slow network.
 const STALL_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// The write halves of all MQTT connections.

@@ -44,7 +44,8 @@ pub(super) struct Client {
     pub(super) is_cut_off: bool,
     /// The delay before reconnecting if the control node closes the current connection.
     pub(super) reconnect_delay: Duration,
-    /// The number of bytes received for which the control node has not been granted new credit.
+    /// The number of received bytes for which the control node has not yet been granted new flow-control
+    /// credit.
     uncredited_bytes: u32,
 }
 
@@ -118,7 +119,7 @@ impl Client {
     }
 
     /// Handles the control node's rejection of the filter. A new subscription fails with an error. An
-    /// established one is retried, because it may be allowed again.
+    /// established one is retried, because the access rules might allow it again later.
     pub(super) fn denied(&mut self, reason: Reason) {
         let (Some(subscriber), Some(filter)) = (&mut self.subscriber, self.end.filter().cloned()) else {
             return;
@@ -173,8 +174,8 @@ impl Client {
         self.grant_credit(number, stream);
     }
 
-    /// Grants the control node new credit. If the application reads too slowly, this is deferred until it has
-    /// emptied its queue.
+    /// Grants the control node new flow-control credit. If the application reads too slowly, the grant is
+    /// deferred until the application has emptied its queue.
     pub(super) fn grant_credit(&mut self, number: u32, stream: &mut HostStream) {
         if self.uncredited_bytes < TOPICS_ROOM_BYTES / 2 || self.stage != Stage::Connected {
             return;

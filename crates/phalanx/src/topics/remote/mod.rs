@@ -1,10 +1,13 @@
 //! Topics on a worker. Applications there publish and subscribe through the control node that hosts the
 //! worker.
 //!
-//! A worker acts like an MQTT device, but over its own link. `service` owns its clients: one `client` per
-//! subscriber, so that none blocks another, and one for all publishing. They share one `stream` to the
-//! current `host`. `sessions` tracks where their sessions are, and `publishes` holds the messages that await
-//! confirmation.
+//! A worker acts like an MQTT device, but uses its own link. The modules are:
+//! - `service`: the task that owns the worker's clients.
+//! - `client`: one MQTT client. Each subscriber has its own, so that none blocks another. All publishers
+//!   share one.
+//! - `host` and `stream`: the stream to the hosting control node, which all clients share.
+//! - `sessions`: which control node holds a client's session.
+//! - `publishes`: the messages that await confirmation.
 
 mod client;
 mod host;
@@ -114,9 +117,9 @@ impl WorkerTopics {
     /// # }
     /// ```
     ///
-    /// A message is delivered once even if the link is interrupted. It may be delivered twice if the control
-    /// node is killed at that moment. With [`Qos::ExactlyOnce`](crate::Qos::ExactlyOnce), the publisher gets
-    /// an error instead and decides whether to retry.
+    /// A message is delivered once even if the link is interrupted. If the control node is killed while the
+    /// message is in flight, it can be delivered twice. With [`Qos::ExactlyOnce`](crate::Qos::ExactlyOnce),
+    /// the publisher gets an error in that case and decides whether to retry.
     ///
     /// # Errors
     /// The [`TopicPublishError`] variant indicates whether subscribers may have received the message. A

@@ -13,8 +13,9 @@ pub(super) struct SessionHosts {
 }
 
 impl SessionHosts {
-    /// Returns whether the client must connect to `host` with a clean start. Its session there may be from an
-    /// earlier boot of the worker, or hold messages already delivered elsewhere.
+    /// Returns whether the client must connect to `host` with a clean start. This is needed if a session
+    /// there could date from before the worker restarted, or could hold messages that were already delivered
+    /// elsewhere.
     pub(super) fn needs_clean_start(&self, host: &Boot) -> bool {
         self.current.is_none() || self.stale.contains(host)
     }

@@ -50,7 +50,7 @@ impl HostStream {
         Ok(Self { host, source, sink: Some(sink), writing: None, waiting: Vec::new(), waiting_bytes: 0 })
     }
 
-    /// Returns the boot of the control node at the other end.
+    /// Returns the name and generation of the control node at the other end.
     pub(super) fn host(&self) -> &Boot {
         &self.host
     }

@@ -41,8 +41,8 @@ impl Forwarding {
         self.gone.push((now, gone));
     }
 
-    /// Handles a control node's counters. Forwards in excess of what `live_controls` nodes need are
-    /// attributed to the most recently departed node.
+    /// Handles a control node's counters. If it forwarded more messages than `live_controls` nodes account
+    /// for, the excess is attributed to the most recently departed node.
     pub(super) fn handle(&mut self, now: Instant, node: &str, counted: (u64, u64), live_controls: usize) {
         let before = self.counted.insert(node.to_owned(), counted).unwrap_or_default();
         let (published, forwarded) = (counted.0.saturating_sub(before.0), counted.1.saturating_sub(before.1));

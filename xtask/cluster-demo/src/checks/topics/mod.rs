@@ -83,7 +83,8 @@ pub(crate) struct Fleet {
 #[derive(Debug)]
 struct Publisher {
     control: String,
-    /// The publisher's next number at the time it first reported each round.
+    /// For each round (see `PublishPlan::round`), the number that the publisher was about to publish when it
+    /// first reported that round.
     rounds: BTreeMap<u64, u64>,
     next: u64,
     acknowledged: Numbers,
@@ -94,8 +95,8 @@ struct Publisher {
 struct Subscriber {
     control: String,
     is_program: bool,
-    /// The round in which the subscriber joined. It must receive every message published in this round or a
-    /// later one.
+    /// The round (see `PublishPlan::round`) in which the subscriber joined. It must receive every message
+    /// published in this round or a later one.
     round: u64,
     received: BTreeMap<String, Numbers>,
     /// The last acknowledged number of each topic when the subscriber's connection or control node was lost.

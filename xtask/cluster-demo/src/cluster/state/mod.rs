@@ -261,7 +261,7 @@ impl ClusterState {
         self.exited.get(node).copied()
     }
 
-    /// Returns the number of distinct boots that `control` has reported.
+    /// Returns the number of distinct generations that `control` has reported for itself.
     pub(crate) fn boots(&self, control: &str) -> usize {
         self.boots.get(control).map_or(0, BTreeSet::len)
     }

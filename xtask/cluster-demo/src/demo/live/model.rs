@@ -7,8 +7,7 @@ use crate::cluster::Second;
 use crate::demo::journal::Line;
 use crate::demo::{Demo, now};
 
-/// The most seconds that the sparkline shows, and the most lines that the event panel shows. Larger screens
-/// are rare.
+/// The maximum number of seconds that the sparkline shows. Few screens are wide enough for more.
 const SECONDS_SHOWN_MAX: usize = 300;
 const LINES_SHOWN_MAX: usize = 100;
 

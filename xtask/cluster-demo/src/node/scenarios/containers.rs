@@ -15,8 +15,7 @@ use crate::protocol::{ContainerOperation, ContainerOutcome, DockerAccess, IMAGE,
 /// The maximum size of an image archive that a worker accepts. Several times the size of the demo's image.
 const ARCHIVE_BYTES_MAX: u64 = 64 << 20;
 
-/// The timeout for a container to become ready, the interval between readiness checks, and the grace period
-/// for stopping it.
+/// The timeout for a container to become ready.
 const READY_MAX: Duration = Duration::from_secs(60);
 const READY_INTERVAL: Duration = Duration::from_millis(100);
 const STOP_GRACE: Duration = Duration::from_secs(30);

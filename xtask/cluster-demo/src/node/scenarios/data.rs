@@ -31,7 +31,7 @@ const WRITE_DELAY: Duration = Duration::from_millis(20);
 /// The interval between reports to the parent.
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The timeout for the replicas to converge after the last kill, and the interval between checks.
+/// The timeout for the replicas to converge after the last kill.
 const CONVERGE_TIMEOUT: Duration = Duration::from_secs(90);
 const CONVERGE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 

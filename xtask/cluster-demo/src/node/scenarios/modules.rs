@@ -14,7 +14,8 @@ use crate::protocol::{FUNCTION, MODULE, ModuleOperation, ModuleOutcome, Signed};
 /// The deadline of a call, or of a push including compilation.
 const DEADLINE: Duration = Duration::from_secs(20);
 
-/// The time limit of a guest's turn. The guest needs about a millisecond on an idle machine.
+/// How long a guest may run each time it is invoked. The demo's guest needs about a millisecond on an idle
+/// machine.
 const TURN_TIME: Duration = Duration::from_secs(5);
 
 /// Registers the WebAssembly driver on a worker. It accepts modules signed with `key`, and keeps them next to

@@ -22,7 +22,7 @@ const PROTOCOL: &str = "mqtt";
 /// How long a refused client may take to read the refusal.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The first byte of an MQTT CONNECT packet, followed by that of a TLS handshake.
+/// The first byte of an MQTT CONNECT packet.
 const CONNECT: u8 = 0x10;
 const TLS_HANDSHAKE: u8 = 0x16;
 
@@ -30,7 +30,8 @@ const TLS_HANDSHAKE: u8 = 0x16;
 pub(super) struct Web {
     /// The origins whose pages may connect.
     pub(super) origins: Vec<WebOrigin>,
-    /// Whether clients need no password. Only the origin then distinguishes a local page from any other.
+    /// Whether clients need no password. If so, only the origin check keeps other sites' pages from
+    /// connecting.
     pub(super) is_open: bool,
 }
 
@@ -101,7 +102,8 @@ impl Web {
         if !request.protocols.iter().any(|protocol| protocol == PROTOCOL) {
             return Some(NO_PROTOCOL);
         }
-        // Only browsers must send an origin, although some other clients do too.
+        // A request without an origin is not from a browser, so it needs no origin check. Browsers always
+        // send one, and so do some other clients.
         let origin = request.origin.as_deref()?;
         let host = request.host.as_deref().unwrap_or_default();
         let is_allowed = self.origins.iter().any(|allowed| allowed.to_string() == origin)

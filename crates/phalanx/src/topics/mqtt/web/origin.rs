@@ -5,8 +5,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 
 /// The origin of a web page as browsers send it, such as `https://board.example.net`, or
-/// `http://localhost:5173` with a non-default port. `null` matches all pages that hide their origin, which
-/// includes local files and can include pages of any site.
+/// `http://localhost:5173` with a non-default port. The origin `null` matches all pages that hide their
+/// origin. These include local files, and a page of any site can hide its origin too.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct WebOrigin(String);
 

@@ -124,7 +124,7 @@ async fn protocol_violation_closes_only_the_offending_client() {
     expect_bytes(&mut good, b"\x8a\x02hi").await;
     expect_bytes(&mut good, ACCEPTED).await;
 
-    // One client goes idle, and another never finishes its request.
+    // An idle client and a client that never finishes its request must not block the others.
     let _idle = client(address, &[]).await;
     let mut slow = TcpStream::connect(address).await.unwrap();
     slow.write_all(b"GET /mqtt HTTP/1.1\r\n").await.unwrap();

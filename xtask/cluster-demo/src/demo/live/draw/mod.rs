@@ -30,8 +30,8 @@ const COLOURS: [Color; 8] = [
     Color::LightBlue,
 ];
 
-/// The sparkline's logarithmic scale. Latencies below the floor have no height, and those beyond the last
-/// decade have full height.
+/// The latency at the bottom of the sparkline's logarithmic scale, which spans `SPARK_DECADES` powers of ten.
+/// Latencies below the scale have no height, and those above it have full height.
 const SPARK_FLOOR_US: f64 = 100.0;
 const SPARK_DECADES: f64 = 5.0;
 const SPARK_HEIGHT: f64 = 1_000.0;

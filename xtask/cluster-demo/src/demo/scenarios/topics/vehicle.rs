@@ -147,8 +147,8 @@ impl Journey {
             Packet::Subscribed(1) => {
                 self.is_subscribed = true;
                 self.notices.push(TopicsNotice::Subscribed { who: self.who.clone(), is_program: false });
-                // Report now, so that the parent knows from which number on subscribers must receive this
-                // topic.
+                // Report now, so that the parent knows the first number on this topic that subscribers must
+                // receive.
                 self.report();
             }
             Packet::Connected(code) | Packet::Subscribed(code) => {
