@@ -130,7 +130,7 @@ pub enum CopyQuestion {
     Release {
         /// The shard of the replica.
         of: PartOf,
-        /// The number of the replica set under which the release was decided.
+        /// The version number of the replica set on which the decision to delete this replica was based.
         number: PlacesNumber,
     },
     /// Fetches the sizes of the worker's replicas of a set.
@@ -146,7 +146,7 @@ pub enum CopyQuestion {
         name: ObjectName,
         /// The timestamp of the oldest acceptable version.
         since: Stamp,
-        /// A random ID by which the task claims the pin.
+        /// A random ID that the task later presents to claim the pinned object.
         number: u128,
     },
     /// Lists up to [`NAMES_MAX`] of the worker's replicas.
@@ -212,7 +212,7 @@ pub enum CopyTask {
         /// The size of the object in bytes.
         bytes: u64,
     },
-    /// Serves fetches of an object, each starting at the offset in the fetch's note.
+    /// Sends an object to the caller. Each fetch carries, in its note, the byte offset at which to start.
     Give {
         /// The shard that holds the object.
         of: PartOf,

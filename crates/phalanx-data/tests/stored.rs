@@ -1,7 +1,8 @@
 //! Tests that this version fully reads a replica store written in each released format.
 //!
 //! `tests/stored/format-N` was written by the first version that had format N. With `PHALANX_WRITE_STORED=1`,
-//! this test regenerates the current format's fixture. Do that before a format is released, never after.
+//! this test regenerates the current format's fixture. Regenerate a fixture only before its format is
+//! released.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 

@@ -18,8 +18,9 @@ pub struct Candidate {
 pub struct Candidates(Vec<Candidate>);
 
 impl Candidates {
-    /// The maximum number of candidates: four socket addresses for each of 128 control nodes. The source of a
-    /// lookup may be wrong or hostile, and each candidate costs a connection attempt.
+    /// The maximum number of candidates: four socket addresses for each of 128 control nodes. A limit is
+    /// needed because the source of a lookup may be wrong or hostile, and each candidate costs a connection
+    /// attempt.
     pub const LENGTH_MAX: usize = 512;
 
     /// Appends a candidate. Returns `false`, without adding it, if it is a duplicate or the list already has

@@ -30,8 +30,8 @@ pub struct ClusterScope {
     /// The cluster's ID, in letters and digits. It is the same on all nodes of the cluster and unique among
     /// clusters.
     pub id: String,
-    /// The signer and verifier of announcements, which proves that a control node of this cluster published
-    /// them.
+    /// Signs and verifies announcements. A valid signature proves that a control node of this cluster
+    /// published the announcement.
     pub seal: Arc<dyn ClusterSeal>,
 }
 

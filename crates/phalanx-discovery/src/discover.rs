@@ -48,7 +48,8 @@ pub trait Discover: Send + Sync + 'static {
     ) -> impl Future<Output = Result<Candidates, DiscoverError>> + Send;
 
     /// Waits until the result of [`find`](Self::find) may have changed since this call. Never returns if the
-    /// strategy cannot detect changes. Must not repeatedly return immediately, and must be cancellation safe.
+    /// strategy cannot detect changes. An implementation must be cancellation safe, and must not return
+    /// immediately on every call.
     fn changed(&self, context: &DiscoverContext) -> impl Future<Output = ()> + Send {
         let _ = context;
         pending()

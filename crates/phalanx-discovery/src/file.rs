@@ -46,8 +46,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub struct PeersFile {
     file: WatchedPath,
     refresh: Refresh,
-    /// The contents last read. Reusing their `StaticPeers` avoids repeating the warning for a name that keeps
-    /// failing.
+    /// The file contents from the last read. Their `StaticPeers` is reused, so that a name that keeps failing
+    /// is not logged again at each lookup.
     last: Mutex<Option<ParsedFile>>,
     invalid: InvalidLineLog,
 }

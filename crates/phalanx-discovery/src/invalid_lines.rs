@@ -10,7 +10,8 @@ use tracing::warn;
 /// The maximum number of characters to quote from an invalid line.
 const QUOTED_CHARS_MAX: usize = 60;
 
-/// The maximum number of invalid lines to log per file. In a file of the wrong type, every line is invalid.
+/// The maximum number of invalid lines to log per file, so that a file of the wrong type, in which every line
+/// is invalid, does not flood the log.
 const LOGGED_MAX: usize = 16;
 
 /// A line of a file, or an entry on a line, that is ignored because it is invalid.

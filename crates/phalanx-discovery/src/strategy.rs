@@ -279,8 +279,8 @@ impl FromStr for StrategyAddress {
     }
 }
 
-/// Returns the address without its parameters, for errors and logs. A parameter may contain a password by
-/// mistake.
+/// Returns the address without its parameters, for errors and logs. The parameters are omitted because a user
+/// may have put a password in one by mistake.
 fn redacted(text: &str) -> String {
     match text.split_once(';') {
         Some((location, _)) => format!("{location};…"),
@@ -316,8 +316,6 @@ fn parse_parameters(parameters: &str, text: &str) -> Result<BTreeMap<String, Str
     }
     Ok(found)
 }
-
-// Builds the strategy that an address selects, if it is compiled in.
 
 impl StrategyAddress {
     /// Builds the strategy that this address describes, without doing any I/O.

@@ -1,7 +1,8 @@
 //! Detects changes to a file or directory by polling its metadata.
 //!
-//! Polling works on every file system and needs no setup. A second change within one tick of the file
-//! system's clock is missed until the next refresh if it keeps the same length and inode.
+//! Polling works on every file system and needs no setup. It misses a change that keeps the length and inode
+//! and falls in the same tick of the file system's clock as the previous one. The next periodic lookup picks
+//! up such a change.
 
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;

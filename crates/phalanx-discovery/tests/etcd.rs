@@ -304,7 +304,8 @@ async fn watch_wakes_only_when_addresses_change() {
     assert_eq!(sockets(&found.find(&context).await.unwrap()), ["10.0.0.2:1", "10.0.0.3:1"]);
 }
 
-/// Follows a node's usual cycle: look up, wait a while for a change, and look up again.
+/// Repeats a node's usual cycle (look up, wait for a change, look up again) and checks that etcd sees only
+/// one range request and one watch.
 #[tokio::test]
 async fn lookups_share_one_list_and_one_watch() {
     let etcd = RealEtcd::start().await;

@@ -169,7 +169,8 @@ async fn pages_are_merged_and_restarted_after_an_expired_token() {
     for gone in [1, 2] {
         fake.state().requests.clear();
         for _ in 0..gone {
-            // In each round, the first page succeeds and the second fails with 410.
+            // In each round, the first page succeeds and the second fails with 410, so the client must
+            // restart the list.
             fake.fail(Verb::List, Fault::Body(first_page()));
             fake.fail(Verb::List, Fault::Status(410, None));
         }
@@ -278,7 +279,7 @@ async fn untrusted_server_does_not_receive_the_token() {
         assert!(error.contains("cannot read"), "{error}");
     }
     std::fs::write(fake.ca_file(), &good).unwrap();
-    // The server's certificate covers only its IP address.
+    // Connecting by host name fails, because the server's certificate covers only its IP address.
     let named = fake.configure(Kubernetes::service("media").unwrap());
     let named = named.server(&format!("https://fake.example:{}", fake.port)).unwrap();
     let error = named.find(&context()).await.unwrap_err().to_string();
@@ -288,7 +289,7 @@ async fn untrusted_server_does_not_receive_the_token() {
     let error = unknown.find(&context()).await.unwrap_err().to_string();
     assert!(error.contains("nobody.example has no IP address"), "{error}");
     assert!(fake.requests(Verb::List).is_empty(), "no request was sent");
-    // The CA file is also read again at each lookup.
+    // The lookup succeeds with the restored CA file, because that file is read again at each lookup.
     assert_eq!(strategy.find(&context()).await.unwrap().len(), 1);
 }
 
@@ -354,7 +355,8 @@ async fn until(what: &str, condition: impl AsyncFn() -> bool) {
         .unwrap_or_else(|_| panic!("timed out waiting until {what}"));
 }
 
-/// Follows a node's usual cycle: look up, wait a while for a change, and look up again.
+/// Repeats a node's usual cycle (look up, wait for a change, look up again) and checks that the server sees
+/// only one list request and one watch.
 #[tokio::test]
 async fn lookups_share_one_list_and_one_watch() {
     let (fake, strategy) = fake_with(&[("media-a", &["10.0.0.1"])]).await;

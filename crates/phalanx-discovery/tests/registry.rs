@@ -179,7 +179,7 @@ async fn restarted_node_is_found_during_concurrent_cleanup() {
     for generation in 1..=12 {
         let address = format!("10.0.0.1:{generation}");
         let next = Peer::start(&text, "c1", generation, &address);
-        // The later boot wins, even while the earlier one is still running.
+        // The later generation of the node is found, even while the earlier one is still running.
         until(&registry, &[&address]).await;
         if let Some(former) = former.replace(next) {
             Peer::kill(former);
@@ -211,8 +211,9 @@ async fn concurrent_joins_and_leaves_converge() {
         .map(|node| {
             let registry = registry.clone();
             tokio::spawn(async move {
-                // Each node announces itself several times. A third withdraw gracefully, a third are aborted,
-                // and a third stay.
+                // Each node announces itself several times. A third of the nodes withdraw each announcement
+                // gracefully, and the others abort it. Half of those others leave their last announcement
+                // published.
                 for round in 1..=8 {
                     let address = format!("10.0.0.{node}:{round}");
                     let (withdraw, task) = announce(&registry, &format!("c{node:02}"), &address);
@@ -274,7 +275,7 @@ async fn invalid_entries_are_skipped_and_not_removed() {
     let before = names(directory.path()).len();
     timeout(TIMEOUT, until(&registry, &["10.0.0.1:1"])).await.unwrap();
     assert_eq!(names(directory.path()).len(), before);
-    // An unfinished entry of a killed process is removed, however.
+    // A lookup removes an unfinished entry that a killed process left behind.
     fs::write(directory.path().join(format!(".x@{:016x}.{:016x}.phalanx.new", 1, 2)), "").unwrap();
     until(&registry, &["10.0.0.1:1"]).await;
     assert_eq!(names(directory.path()).len(), before);

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use phalanx_base::TraceParent;
 use phalanx_jobs::{JobClass, TaskContext};
 
-/// Adds the task's trace, job, instance and attempt, where it has them. A value that the caller has set takes precedence.
+/// Adds environment variables for the task's trace context, job name, instance name and attempt number, if
+/// the task has them. A value that the caller has set takes precedence.
 pub(crate) fn add<C: JobClass>(cx: &TaskContext<C>, environment: &mut BTreeMap<String, String>) {
     let mut set = |name: &str, value: String| _ = environment.entry(name.to_owned()).or_insert(value);
     if let Some(trace) = cx.trace() {

@@ -20,7 +20,8 @@ pub(crate) fn get(environment: &BTreeMap<String, String>) -> Option<Duration> {
     environment.get(NAME)?.parse().ok().map(Duration::from_millis)
 }
 
-/// Removes the timeout. One that cannot be parsed stays, so that the policy refuses the run.
+/// Removes the timeout from `environment` and returns it. A value that cannot be parsed is left in place, so
+/// that the policy rejects the run.
 pub(crate) fn take(environment: &mut BTreeMap<String, String>) -> Option<Duration> {
     let timeout = get(environment)?;
     environment.remove(NAME);
@@ -40,7 +41,8 @@ pub(crate) fn milliseconds(duration: Duration) -> u64 {
 mod tests {
     use super::*;
 
-    /// Jobs are stored in this form, and workers of other versions read it.
+    /// Checks that the format does not change, because jobs are stored in it and workers of other versions
+    /// read it.
     #[test]
     fn the_format_is_pinned() {
         let mut environment = BTreeMap::new();

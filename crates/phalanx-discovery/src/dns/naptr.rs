@@ -4,8 +4,8 @@ use phalanx_base::{DnsName, TransportKind};
 
 use crate::{NaptrRecord, RecordName};
 
-/// The maximum number of NAPTR records to follow per name. This allows several per transport; each costs a
-/// query.
+/// The maximum number of NAPTR records to follow per name: enough for several per transport. The number is
+/// limited because each record costs a query.
 const RULES_MAX: usize = 16;
 
 /// The follow-up query that a NAPTR record calls for.

@@ -14,8 +14,8 @@ use crate::{
     Attempt, DiscoverContext, IpAnswers, NaptrRecord, RecordName, ResolveError, Resolver, SrvRecord,
 };
 
-/// The timeout for NAPTR and SRV queries. Some name servers drop queries of unknown types, and the next query
-/// must still have time.
+/// The timeout for NAPTR and SRV queries. It is short because some name servers drop queries of unknown
+/// types, and the fallback query must still have time to run.
 const RECORDS_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// The maximum number of concurrent name resolutions per host: enough that one dead name delays few others,
@@ -35,8 +35,8 @@ pub(super) struct Queries<'a> {
 pub(super) struct Failures {
     /// The error of the first query that got no answer.
     failed: Option<ResolveError>,
-    /// The last negative answer. In a NAPTR chain, this is the one closest to the name that the user
-    /// configured.
+    /// The last negative answer. After a NAPTR lookup and its fallbacks, this is the answer closest to the
+    /// name that the user configured.
     negative: Option<ResolveError>,
     count: usize,
 }

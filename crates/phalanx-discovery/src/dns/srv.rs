@@ -9,8 +9,8 @@ use crate::SrvRecord;
 /// within a priority. Records of weight 0 come first in the running sum, so they are picked ahead of others
 /// only if the random number is 0.
 pub(super) fn ordered(mut records: Vec<SrvRecord>, entropy: &dyn Entropy) -> Vec<SrvRecord> {
-    // Shuffle records of equal rank, such as several of weight 0. The name server's order would always put
-    // the load on the same ones.
+    // Shuffle before sorting, so that records of equal rank, such as several of weight 0, are in random
+    // order. Keeping the name server's order would always put the load on the same targets.
     shuffle(entropy, &mut records);
     records.sort_by_key(|record| (record.priority, record.weight != 0));
     let mut found = Vec::with_capacity(records.len());

@@ -288,7 +288,8 @@ fn advice(status: u16, message: &str, is_from_etcd: bool) -> &'static str {
             "; etcd's HTTP gateway is disabled: set enable-grpc-gateway, which defaults to false when \
              etcd uses a configuration file"
         }
-        // Errors from etcd itself have this prefix. The gateway passes on the text of the underlying failure.
+        // Errors from the etcd server start with `etcdserver: `. A 503 without that prefix is a failure of
+        // the gateway, which passes on the underlying error text.
         (503, message) if is_from_etcd && !message.starts_with("etcdserver: ") => {
             "; over HTTPS, etcd's gateway connects to the member with the member's own certificate, \
              which must also be valid for client authentication"

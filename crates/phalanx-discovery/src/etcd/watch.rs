@@ -17,8 +17,8 @@ use crate::{Attempt, DiscoverContext};
 /// The server's name in log messages.
 const SERVER: &str = "etcd";
 
-/// The delay before reading the range after a change. Changes tend to come in bursts, and this also limits
-/// the cost of a client that writes constantly.
+/// The delay before reading the range after a change. Changes tend to come in bursts, so one read covers
+/// several. The delay also limits the load when an etcd client writes constantly.
 const DEBOUNCE_DELAY: Duration = Duration::from_millis(250);
 
 /// Waits until the node addresses in etcd differ from those last seen.

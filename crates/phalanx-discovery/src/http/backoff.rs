@@ -10,8 +10,8 @@ const DELAY_INITIAL: Duration = Duration::from_millis(500);
 /// The maximum backoff, equal to the lookup interval of a cluster that has formed.
 const DELAY_MAX: Duration = Duration::from_secs(30);
 
-/// The longest `Retry-After` that is honored. Letting nodes find each other matters more than a server's
-/// request to wait for an hour.
+/// The longest `Retry-After` that is honored. It is capped so that a server that asks for an hour's wait
+/// cannot keep nodes from finding each other.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 
 /// Exponential backoff from 0.5 s to 30 s. The upper half of each delay is random, so that nodes do not retry

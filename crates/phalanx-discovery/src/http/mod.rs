@@ -1,9 +1,10 @@
 //! The HTTP client that the Kubernetes and etcd strategies share.
 //!
-//! A client lives for one lookup, one watch, or a series of renewals until one fails. Nothing in it can go
-//! stale: certificate files are read again, names go through the context's resolver, and no idle connection
-//! outlives a firewall's state. It uses HTTP/1.1 only, where a connection carries one response at a time and
-//! a slow response delays no other.
+//! A client lives for one lookup, one watch, or a series of lease renewals that ends at the first failure.
+//! Because it is short-lived, nothing in it goes stale: each new client reads the certificate files again,
+//! names go through the context's resolver, and no connection stays idle until a firewall forgets it. The
+//! client uses only HTTP/1.1, where a connection carries one response at a time, so a slow response delays no
+//! other.
 
 mod backoff;
 mod body;

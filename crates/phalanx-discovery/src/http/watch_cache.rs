@@ -17,7 +17,7 @@ use super::{HttpError, Lines};
 /// the connection.
 const WATCH_TIME_MAX: Duration = Duration::from_secs(300);
 
-/// How long a watch must last to count as successful, however it ends.
+/// How long a watch must stay open to count as successful, even if it later ends with an error.
 const WATCH_HEALTHY: Duration = Duration::from_secs(10);
 
 /// The last listing from a server, together with the watch that keeps it up to date.

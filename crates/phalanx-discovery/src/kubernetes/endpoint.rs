@@ -60,7 +60,7 @@ pub(super) struct EndpointFilter {
 pub(super) enum Rank {
     Ready,
     NotReady,
-    /// The Pod is shutting down, but its node still knows the other nodes.
+    /// The Pod is shutting down. It is still useful, because its control node knows the other nodes.
     Terminating,
 }
 

@@ -35,7 +35,8 @@ const SERVICE_ACCOUNT_DIRECTORY: &str = "/var/run/secrets/kubernetes.io/servicea
 /// The maximum length of a label selector, in bytes.
 const SELECTOR_BYTES_MAX: usize = 1_024;
 
-/// The default request timeout. An overloaded API server sheds requests rather than holding them for long.
+/// The default request timeout. It can be short, because an overloaded API server rejects requests rather
+/// than holding them for long.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// A strategy that finds control nodes through the Kubernetes API, over TLS only. It lists either the Pods

@@ -22,8 +22,8 @@ const WATCH_S: &str = "290";
 /// The maximum length of a line in a watch stream. An object can be up to 1.5 MiB in etcd.
 const LINE_BYTES_MAX: usize = 2 << 20;
 
-/// The delay before reporting a change. Changes tend to come in bursts, and this also limits the cost of a
-/// client that writes constantly.
+/// The delay before reporting a change. Changes tend to come in bursts, so one report covers several. The
+/// delay also limits the load when the objects change constantly.
 const DEBOUNCE_DELAY: Duration = Duration::from_millis(250);
 
 /// Waits until the candidates differ from those last seen.
@@ -46,7 +46,8 @@ pub(super) async fn changed(strategy: &Kubernetes, context: &DiscoverContext) {
             Some(error) => strategy.outage.failed(SERVER, error),
         }
         // After a disconnect or a busy response, resume the watch at the last version. After any other error,
-        // list again, which also finds changes if listing is permitted and watching is not.
+        // fetch the list again. That way, changes are found even if the service account may list but not
+        // watch.
         if !matches!(error, None | Some(ApiError::Unreachable { .. } | ApiError::Busy { .. })) {
             strategy.cache.invalidate();
         }

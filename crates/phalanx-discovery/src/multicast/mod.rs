@@ -54,8 +54,8 @@ const GATHER_WAIT: Duration = schedule::RESPONSE_JITTER.saturating_mul(2);
 /// The delay before retrying when no multicast socket can be opened.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// The next beacon revision. It is shared by the whole process, which is one boot of a node, so that a new
-/// announcement from any strategy supersedes all earlier ones.
+/// The next beacon revision. All strategies in the process share the counter, because receivers compare
+/// revisions per run of a node. A new announcement from any strategy therefore supersedes all earlier ones.
 static REVISION: AtomicU64 = AtomicU64::new(1);
 
 /// A strategy that finds control nodes on the local network through the beacons that they send to a multicast
@@ -68,10 +68,10 @@ static REVISION: AtomicU64 = AtomicU64::new(1);
 /// control node once had. Forged beacons are cheap to reject, but a flood of them can hide new nodes while it
 /// lasts; known nodes are not affected.
 ///
-/// A lookup sends a query to the group, and nodes respond within 0.1 s, or 0.5 s after their last beacon. The
-/// lookup waits up to a second if no node is known yet, and otherwise returns immediately. A node is removed
-/// after four missed beacons. Results do not include the local node. Addresses that do not fit into a
-/// 1,200-byte packet are omitted.
+/// A lookup sends a query to the group. A node responds within 0.1 s, but no sooner than 0.5 s after its last
+/// beacon. The lookup waits up to a second if no node is known yet, and otherwise returns immediately. A node
+/// is removed after four missed beacons. Results do not include the local node. Addresses that do not fit
+/// into a 1,200-byte packet are omitted.
 ///
 /// By default, the strategy uses every interface that is up and supports multicast, and loopback only if
 /// there is no other. Each interface has its own socket, and added or removed interfaces are detected within

@@ -25,7 +25,8 @@ pub(super) const CHECKS_PER_SECOND_MAX: u32 = 200;
 /// check. Each takes up to 1,200 bytes.
 const REJECTED_MAX: usize = 64;
 
-/// The bounds on a beacon's lifetime, whatever lifetime the beacon claims.
+/// The minimum lifetime of a beacon. The lifetime that a beacon claims is clamped between this and
+/// `LIFETIME_MAX`.
 const LIFETIME_MIN: Duration = Duration::from_secs(1);
 const LIFETIME_MAX: Duration = Duration::from_secs(600);
 
@@ -76,7 +77,8 @@ struct Entry {
 /// The table of control nodes that were discovered through beacons.
 pub(super) struct NodeTable {
     scope: ClusterScope,
-    /// The boots that this strategy announces, whose beacons loop back to it.
+    /// The nodes (name and generation) that this strategy announces itself. Their beacons loop back and are
+    /// ignored.
     own: BTreeSet<Boot>,
     entries: BTreeMap<NodeId, Entry>,
     rejected: VecDeque<Box<[u8]>>,
@@ -99,7 +101,8 @@ impl NodeTable {
         }
     }
 
-    /// Sets the boots that this strategy announces, which are excluded from the table.
+    /// Sets the nodes (name and generation) that this strategy announces itself, so that the table excludes
+    /// them.
     pub(super) fn set_own(&mut self, own: BTreeSet<Boot>) {
         self.entries.retain(|_, entry| !own.contains(&entry.node.boot));
         self.own = own;
@@ -152,7 +155,8 @@ impl NodeTable {
                 return Reaction::Nothing;
             }
             if known.packet.split_last_chunk::<SEAL_BYTES>().is_some_and(|(body, _)| body == sealed) {
-                // The same beacon, signed with the other secret during a secret rotation.
+                // This is the known beacon with a different signature: during a secret rotation, each beacon
+                // is sent once per secret.
                 return Reaction::Nothing;
             }
             if (beacon.boot.generation, beacon.revision) <= (known.node.boot.generation, known.revision) {

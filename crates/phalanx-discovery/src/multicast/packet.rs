@@ -28,8 +28,8 @@ pub(super) struct Beacon {
     /// The ID of the node's cluster.
     pub(super) cluster: String,
     pub(super) boot: Boot,
-    /// A number that increases with each change of the announcement within one boot, so that replaying an
-    /// older beacon has no effect.
+    /// A number that increases each time the node changes its announcement while its process runs, so that
+    /// replaying an older beacon has no effect.
     pub(super) revision: u64,
     /// How long the beacon stays valid after it is received, in milliseconds.
     pub(super) lifetime_ms: u32,
@@ -37,8 +37,8 @@ pub(super) struct Beacon {
     pub(super) addresses: AddressList,
 }
 
-/// A request for the control nodes of a cluster to send their beacons. Any host may send one, so responses go
-/// only to the multicast group.
+/// A request for the control nodes of a cluster to send their beacons. Any host can send a query, so
+/// responses go only to the multicast group and never to the sender's address.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Query {
     pub(super) cluster: String,

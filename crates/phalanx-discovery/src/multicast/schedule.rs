@@ -16,7 +16,8 @@ const FAST_DIVISOR: u32 = 5;
 /// The minimum time between a beacon and a response to a query, which limits a flood of queries to two
 /// beacons per second. It is well within a lookup's wait, so every lookup gets a response.
 pub(super) const RESPONSE_GAP: Duration = Duration::from_millis(500);
-/// Caps `RESPONSE_GAP` at the beacon interval divided by this number, for short intervals.
+/// The divisor that shortens `RESPONSE_GAP` for short beacon intervals: the gap is at most the interval
+/// divided by this number.
 pub(super) const RESPONSE_GAP_DIVISOR: u32 = 10;
 /// The maximum random delay before responding to a query, if the last beacon was not recent.
 pub(super) const RESPONSE_JITTER: Duration = Duration::from_millis(100);

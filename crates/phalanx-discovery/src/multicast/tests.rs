@@ -179,7 +179,7 @@ fn node_with_two_secrets_is_found_with_either() {
             "{reactions:?}"
         );
         let (checked, ignored) = (checks(), table.ignored());
-        // After that, each beacon is recognized whichever secret signed it.
+        // Once the beacon is known, a repeat changes nothing, whichever secret signed it.
         for beacon in beacons.iter().cycle().take(10) {
             assert_eq!(table.handle_packet(start(), 1, beacon), Reaction::Nothing);
         }
@@ -363,7 +363,8 @@ proptest! {
             }
             now = queried_at;
             schedule.handle_query(now, &entropy);
-            // The response is due soon, unless a beacon was just sent.
+            // After a query, the next beacon is due within the response jitter, or at the minimum gap after
+            // the last beacon if that is later.
             let soon = (now + RESPONSE_JITTER).max(last.map_or(now, |last| last + gap_min));
             prop_assert!(schedule.poll_timeout().is_some_and(|next| next <= soon));
         }

@@ -51,7 +51,8 @@ fn defaults_for(runtime: Option<OsString>, temporary: &Path, user: u32) -> Vec<P
 /// Creates the registry directory if it is missing, and checks that it is safe.
 pub(super) fn create(directory: &Path) -> Result<(), DirectoryError> {
     let created = std::fs::DirBuilder::new().recursive(true).mode(MODE).create(directory);
-    // Check first, because `check` has a more specific error for a path that is not a directory.
+    // Run `check` before looking at the creation result, because it has a more specific error for a path that
+    // is not a directory.
     match check(directory)? {
         true => Ok(()),
         false => created.map_err(|error| DirectoryError::Io(directory.to_owned(), error)),

@@ -78,7 +78,7 @@ impl EntryName {
         self.finished
     }
 
-    /// Returns whether this file name matches the boot in `entry`.
+    /// Returns whether this file name matches the node name and generation in `entry`.
     pub(super) fn matches(&self, entry: &Entry) -> bool {
         self.boot == entry.boot
     }

@@ -170,8 +170,8 @@ fn lines(scan: &Scan, is_ours: impl Fn(&Entry) -> bool) -> Vec<String> {
     live.chain(scan.skipped.iter().cloned()).collect()
 }
 
-/// Returns the addresses of all entries, sorted by node name. If two boots of one node are running, only the
-/// later one counts.
+/// Returns the addresses of all entries, sorted by node name. If two processes run under the same node name,
+/// only the later generation counts.
 fn addresses(entries: Vec<Entry>) -> Vec<Address> {
     let mut nodes: BTreeMap<_, (Generation, Vec<Address>)> = BTreeMap::new();
     for entry in entries {

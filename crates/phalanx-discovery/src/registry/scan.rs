@@ -8,8 +8,8 @@ use rustix::fs::{Mode, OFlags};
 
 use super::entry::{Entry, EntryName};
 
-/// The maximum number of file names to read. It allows for a directory that has other uses too, and still
-/// takes a fraction of a second.
+/// The maximum number of file names to read from the directory. It is large because the directory may hold
+/// unrelated files. Reading that many names still takes under a second.
 const NAMES_MAX: usize = 200_000;
 
 /// The maximum number of entries to open: about 30 clusters of 128 control nodes on one machine. Stale

@@ -30,9 +30,9 @@ pub trait Resolver: Send + Sync + 'static {
     /// Returns a [`ResolveError`], which distinguishes a negative answer from a failed query.
     fn resolve<'a>(&'a self, name: &'a DnsName) -> BoxFuture<'a, Result<Vec<IpAddr>, ResolveError>>;
 
-    /// Returns the IPv4 and IPv6 results for `name` separately. The default splits the result of
-    /// [`resolve`](Self::resolve), and reports a failure for both families. The same rules for timeouts and
-    /// cancellation apply.
+    /// Returns the IPv4 and IPv6 results for `name` separately. The default implementation splits the result
+    /// of [`resolve`](Self::resolve); if that call fails, both families report the failure. The same rules
+    /// for timeouts and cancellation apply.
     fn addresses<'a>(&'a self, name: &'a DnsName) -> BoxFuture<'a, IpAnswers> {
         Box::pin(async move { IpAnswers::split(self.resolve(name).await) })
     }

@@ -126,7 +126,7 @@ impl SystemResolver {
             None => self.system_config()?,
             Some(servers) => (config_for_servers(servers), ResolverOpts::default()),
         };
-        // `hosts_file` reads the hosts file instead, at each lookup.
+        // Disable hickory's own use of the hosts file, because `hosts_file` reads that file at each lookup.
         options.use_hosts_file = ResolveHosts::Never;
         options.negative_max_ttl = Some(NEGATIVE_TTL_MAX);
         options.cache_size = CACHE_SIZE;

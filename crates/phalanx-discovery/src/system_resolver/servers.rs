@@ -22,8 +22,8 @@ use tokio::time::{Instant, sleep_until};
 /// The maximum number of name servers to query. The C library uses at most three.
 const SERVERS_MAX: usize = 8;
 
-/// How long to wait for the other name servers after a negative answer. A recursive server has usually
-/// answered by then, and one that is down must not delay a cluster.
+/// How long to wait for the other name servers after one gives a negative answer. This is usually enough for
+/// a recursive server to answer, and keeps a server that is down from delaying the cluster.
 const NEGATIVE_ANSWER_GRACE: Duration = Duration::from_secs(2);
 
 /// One resolver for each configured name server. Cheap to clone.

@@ -203,7 +203,8 @@ async fn name_known_to_any_name_server_is_resolved() {
     let lines = "local=/test/\nhost-record=nas.corp.test,10.3.0.7\nhost-record=nas.example.test,10.3.0.8\n\
                  host-record=nas.broken.test,10.3.0.9";
     let company = NameServer::dnsmasq(lines, "", "nas.corp.test").await;
-    // Whichever server responds first may not know the name, refuse the query, or fail.
+    // In either server order, every name resolves, even if the first server to respond does not know it,
+    // refuses the query, or fails.
     for servers in [[public.address, company.address], [company.address, public.address]] {
         let resolver = SystemResolver::with_servers(servers);
         for (name, ip) in [

@@ -2,8 +2,8 @@
 //!
 //! The tail of the archive is held back until the transfer's hash is verified, so the daemon never accepts an
 //! incomplete archive. The tail is the last nonzero chunk and the trailing zeros, of any length, that mark
-//! the end. An archive names its own images, and loading it moves those names. A name that the policy does
-//! not allow is restored to the image that had it before.
+//! the end. An archive contains the names of its images, and loading it points those names at the loaded
+//! images. If the policy does not allow such a name, the name is pointed back at its previous image.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -44,7 +44,8 @@ const UNPACK_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// The maximum number of image names reported for one archive. Real archives have far fewer.
 const NAMES_MAX: usize = 256;
 
-/// Serializes loads, because moved image names can be attributed to only one archive at a time.
+/// Allows one load at a time, because otherwise a changed image name could not be attributed to the archive
+/// that changed it.
 static LOAD_LOCK: Mutex<()> = Mutex::const_new(());
 
 /// The prefix of the daemon's output lines that name a loaded image.
@@ -59,8 +60,8 @@ static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 type Chunks = mpsc::Sender<io::Result<Bytes>>;
 
 /// Loads the archive sent as the task's first transfer and returns the full references of its images. The
-/// names that the daemon moved are checked on `runtime`, even if this future is dropped or the transfer is
-/// interrupted.
+/// image names that the load assigned are checked against the policy in a task on `runtime`, so the check
+/// runs even if this future is dropped or the transfer is interrupted.
 pub(super) async fn load(
     cx: &TaskContext<Docker>,
     api: &Api,
@@ -184,8 +185,8 @@ impl HeldTail {
     }
 }
 
-/// Sends the archive to the daemon and collects the image names that it reports, including those moved before
-/// a failure.
+/// Sends the archive to the daemon and collects the image names that the daemon reports, including names that
+/// it assigned before a failure.
 async fn import(
     api: &Api,
     chunks: mpsc::Receiver<io::Result<Bytes>>,

@@ -102,7 +102,7 @@ impl State {
         let (mut cost, begin) = (0, page.next);
         for piece in self.pieces.iter().skip_while(|piece| piece.end() <= begin) {
             cost += piece.cost();
-            // The next page starts with the gap.
+            // Stop at a full page or at a gap. A gap is reported at the start of the next page.
             if cost > PAGE_BYTES_MAX || piece.offset > page.next {
                 return page;
             }
@@ -234,7 +234,7 @@ mod tests {
     }
 
     proptest! {
-        // Each case writes megabytes.
+        // Run few cases, because each one writes megabytes.
         #![proptest_config(ProptestConfig::with_cases(24))]
         /// For any interleaving of writes and reads, each byte is read once and in order or falls in a gap,
         /// an attached reader sees no gap, and the size limit holds.

@@ -125,7 +125,7 @@ pub enum Said {
         to: u64,
     },
     /// The daemon is unreachable and the worker is retrying. Output written in the meantime is delivered once
-    /// the daemon is back. Output that is no longer in the daemon's log is then reported as skipped, with an
+    /// the daemon is back. Any of it that the daemon's log no longer holds is reported as skipped, with an
     /// estimated size.
     DaemonLost(String),
     /// The daemon is reachable again and the container is still running.
@@ -286,8 +286,8 @@ pub struct Stats {
     pub sent_bytes: u64,
 }
 
-/// A container of this worker that belongs to no running task, because it is from an earlier boot or was kept
-/// after exiting.
+/// A container of this worker that belongs to no running task, because it predates a restart of the worker or
+/// was kept after exiting.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Orphan {
     /// The container's ID.

@@ -34,8 +34,8 @@ pub(super) struct RemovalGuard {
 }
 
 impl RemovalGuard {
-    /// Creates the guard. Call this before creating the container, because the worker cannot know when the
-    /// daemon creates it.
+    /// Creates the guard. Call this before sending the create request, because the daemon may create the
+    /// container even if the worker never sees the response.
     pub(super) fn new(api: &Api, name: &str, keeps: bool, runtime: &Handle) -> Self {
         Self { api: api.clone(), name: name.to_owned(), keeps, is_armed: true, runtime: runtime.clone() }
     }

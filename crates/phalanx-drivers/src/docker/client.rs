@@ -103,8 +103,8 @@ pub async fn load_bytes(worker: &WorkerHandle, archive: impl Into<Bytes>) -> Res
     load(worker, stream::iter([chunk])).await
 }
 
-/// Lists a worker's containers that belong to no running task: those from an earlier boot and those kept
-/// after exiting.
+/// Lists a worker's containers that belong to no running task: those from before a restart of the worker and
+/// those kept after exiting.
 ///
 /// # Errors
 ///

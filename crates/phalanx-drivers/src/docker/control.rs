@@ -18,7 +18,7 @@ use super::daemon::{inspect, is_not_running, to_docker_error};
 use super::error::DockerError;
 use super::position::OutputPosition;
 
-/// The timeout for a short daemon request, after which the next request is tried.
+/// The timeout for a short daemon request, such as sending a signal.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The stream of a container's output.

@@ -13,7 +13,7 @@ use super::run::{Mount, MountSource, Port, Protocol, Run};
 /// The label that names a container's cluster. With the worker label, it identifies the container's owner.
 pub(super) const LABEL_CLUSTER: &str = "phalanx.cluster";
 pub(super) const LABEL_WORKER: &str = "phalanx.worker";
-/// The label that holds the boot of the worker that created the container.
+/// The label that identifies which run of the worker process created the container.
 pub(super) const LABEL_BOOT: &str = "phalanx.boot";
 pub(super) const LABEL_TASK: &str = "phalanx.task";
 /// The label set on containers that are kept after they exit.

@@ -29,7 +29,7 @@ const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Validates an exec request.
 pub(super) fn check(exec: &Exec) -> Result<(), DockerError> {
     if exec.command.is_empty() {
-        return Err(DockerError::Invalid("an empty command".to_owned()));
+        return Err(DockerError::Invalid("the command is empty".to_owned()));
     }
     let variables = exec.environment.iter().flat_map(|(name, value)| [name, value]);
     let other = exec.folder.iter().chain(&exec.user);

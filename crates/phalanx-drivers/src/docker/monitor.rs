@@ -219,7 +219,8 @@ impl<'a> Monitor<'a> {
                 None => pending().await,
             }
         };
-        // While the daemon is unreachable, the container may already have exited in time.
+        // Do not enforce the timeout while the daemon is unreachable, because the container may already have
+        // exited within it.
         let timeout_at = self.timeout_at.filter(|_| matches!(self.daemon, Daemon::Connected { .. }));
         let (kill, timed_out) = (at(self.kill_at), at(timeout_at));
         let daemon = async {
@@ -364,7 +365,8 @@ impl<'a> Monitor<'a> {
     async fn finish(mut self, exit_code: i64) -> Result<Ended, DockerError> {
         if let Daemon::Connected { output: Some(output), .. } = &mut self.daemon {
             let mut rest = std::mem::replace(output, Box::pin(futures_util::stream::empty()));
-            // An attached reader may take longer than the timeout and is still waited for.
+            // `DRAIN_TIMEOUT` applies only to reading from the daemon. Waiting for a slow attached reader may
+            // take longer.
             while let Ok(Some(Ok(piece))) = timeout(DRAIN_TIMEOUT, rest.next()).await {
                 self.backlog.wait_for_capacity().await;
                 self.handle_output(piece).await?;

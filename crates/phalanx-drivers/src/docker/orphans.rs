@@ -1,9 +1,9 @@
-//! Finds and removes orphans: containers of this worker that belong to no running task, because they are from
-//! an earlier boot or were kept.
+//! Finds and removes orphans: containers of this worker that belong to no running task, because they predate
+//! a restart of the worker or were kept after exiting.
 //!
-//! Containers are identified by their labels. A starting worker either removes those of earlier boots or
-//! leaves them for callers to list. Tasks of earlier boots could be resumed here: each running orphan is
-//! labeled with its task ID, and its output continues once it is attached to.
+//! Containers are identified by their labels. A starting worker either removes the containers of its earlier
+//! runs or leaves them for callers to list. Their tasks are not resumed, although that would be possible:
+//! each running orphan is labeled with its task ID, and attaching to it continues its output.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,7 +49,7 @@ pub(super) struct OwnedContainer {
     is_of_this_boot: bool,
 }
 
-/// Lists all containers of this worker, from any boot.
+/// Lists all containers of this worker, including those from its earlier runs.
 pub(super) async fn find(api: &Api, owner: &ContainerOwner) -> Result<Vec<OwnedContainer>, DockerError> {
     let labels = [(LABEL_CLUSTER, &owner.cluster), (LABEL_WORKER, &owner.worker)];
     let labels: Vec<String> = labels.iter().map(|(name, value)| format!("{name}={value}")).collect();
@@ -85,7 +85,7 @@ fn from_summary(summary: ContainerSummary, owner: &ContainerOwner) -> OwnedConta
     }
 }
 
-/// Applies the policy's `on_orphans` action to the containers of earlier boots.
+/// Applies the policy's `on_orphans` action to the containers left by earlier runs of the worker.
 pub(super) async fn reconcile(
     api: &Api,
     owner: &ContainerOwner,

@@ -134,7 +134,8 @@ mod tests {
                 got.iter_mut().zip(rest).for_each(|(got, rest)| got.extend(rest));
                 assert_eq!(got, expected);
                 if dropped > 0 && read > dropped && pieces[..read] != pieces[dropped..(read + dropped).min(pieces.len())] {
-                    // A rotated log that happens to start with the same bytes can also be resumed.
+                    // A rotated log can be resumed only if it happens to start with the bytes that were
+                    // already read.
                     let later = position.resume(log(&pieces[dropped..])).await;
                     let begins_alike = both(log(&pieces[dropped..])).await;
                     let is_known = |at: usize| begins_alike[at].starts_with(&both_read(&pieces[..read])[at]);

@@ -293,8 +293,9 @@ impl Run {
         self
     }
 
-    /// Limits how long the container may run. Then it gets its stop signal, and SIGKILL after its job's `stop-grace` (ten seconds
-    /// without a job). Its task fails with [`DockerError::ExitedBadly`](super::DockerError::ExitedBadly), whatever its exit code.
+    /// Limits how long the container may run. When the timeout expires, the container gets its stop signal,
+    /// followed by SIGKILL after its job's `stop-grace` (ten seconds without a job). Its task fails with
+    /// [`DockerError::ExitedBadly`](super::DockerError::ExitedBadly), whatever its exit code.
     ///
     /// The timeout is stored in [`environment`](Run::environment), but the container does not see it. A worker older than 0.1.13 refuses
     /// the run with [`DockerError::Invalid`](super::DockerError::Invalid).

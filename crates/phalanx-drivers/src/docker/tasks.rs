@@ -8,8 +8,9 @@ use phalanx_jobs::wire::TaskId;
 use super::backlog::Backlog;
 use super::class::OutputState;
 
-/// The number of finished tasks whose output is retained, for callers that are still reading it or
-/// investigating a failure. The oldest is evicted first, also when the total exceeds `ENDED_BYTES_MAX`.
+/// The maximum number of finished tasks whose output is retained, for callers that are still reading it or
+/// investigating a failure. The oldest output is evicted when this count or the total size `ENDED_BYTES_MAX`
+/// is exceeded.
 const ENDED_MAX: usize = 256;
 const ENDED_BYTES_MAX: usize = 16 << 20;
 

@@ -1,8 +1,9 @@
 //! Broadcasts a sequence of chunks to many consumers through bounded queues.
 //!
 //! Chunks are shared, so all queues together hold no more bytes than the longest one. A full queue blocks the
-//! broadcast. Each consumer has a total time budget for blocking others whose queues are empty. Once it is
-//! spent, the consumer is disconnected and must get the rest separately.
+//! broadcast. While a consumer blocks it and another consumer's queue is empty, the time counts against the
+//! slow consumer's budget. A consumer that exceeds its budget is disconnected and must get the rest
+//! separately.
 
 use std::time::Duration;
 
@@ -29,7 +30,8 @@ pub(super) struct Consumer {
 struct Queue {
     pieces: mpsc::Sender<Option<Bytes>>,
     completed: oneshot::Sender<()>,
-    /// The total time for which this consumer has starved others.
+    /// The total time for which this consumer has blocked the broadcast while another consumer's queue was
+    /// empty.
     lag: Duration,
 }
 

@@ -1,7 +1,8 @@
 //! Exclusive claims on copies: a later call that sends the same content to the same destination takes over
 //! from an earlier one.
 //!
-//! The earlier call is usually a previous attempt whose link was lost without the worker noticing yet.
+//! The earlier call is usually a previous attempt whose connection was lost, although the worker has not
+//! noticed that yet.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};

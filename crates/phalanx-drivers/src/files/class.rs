@@ -90,7 +90,7 @@ pub enum FilesReply {
     Done,
 }
 
-/// The data to fetch from a download task, sent as the note of the fetch.
+/// The data that a caller requests from a download task. It is sent as the note that accompanies the fetch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Wanted {
     /// The manifest, which lists the entries of the download.

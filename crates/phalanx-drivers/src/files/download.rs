@@ -173,7 +173,7 @@ async fn read(
 async fn write(mut incoming: Incoming, chunk: Bytes) -> Result<Incoming, AttemptError> {
     let written = local::run(move || match incoming.write(&chunk) {
         Ok(()) => Ok(incoming),
-        // Content that could not be written cannot be resumed.
+        // Discard the staged content after a write error, because such a copy cannot be resumed.
         Err(error) => incoming.discard().and(Err(error)),
     });
     Ok(written.await?)

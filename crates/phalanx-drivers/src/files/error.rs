@@ -125,7 +125,7 @@ pub enum FilesError {
     #[error("superseded by a later copy of the same content to the same destination")]
     Superseded,
     /// Another process, or a call that has not released its claim, holds the lock.
-    #[error("busy with another operation: try again later")]
+    #[error("the destination is busy with another operation: try again later")]
     InUse,
     /// The worker already runs the maximum number of transfers.
     #[error("the worker has reached its limit of concurrent transfers ({transfers_max}): try again later")]
@@ -164,8 +164,8 @@ impl FilesError {
         }
     }
 
-    /// Sets the error's path if it is empty. The top entry of a copy has no name other than the one it was
-    /// requested by.
+    /// Sets the error's path to `name` if it is empty. Errors about the top entry of a copy need this,
+    /// because that entry's path in the manifest is empty.
     #[must_use]
     pub(super) fn with_default_path(mut self, name: &str) -> Self {
         if let Some(path) = self.path_mut()

@@ -24,8 +24,9 @@ use super::upload::{self, Outgoing};
 /// Additional workers get another pass.
 const WORKERS_MAX: usize = 256;
 
-/// How long a pass waits for workers to report their resume position. A worker that is down or has much to
-/// scan does not delay the others, and can still join before the pass reaches its position.
+/// How long a pass over the source waits for workers to report their resume positions. The limit keeps a
+/// worker that is down, or has much staged data to scan, from delaying the others. A late worker can still
+/// join before the pass reaches its position.
 const READY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The default total time for which one worker may delay the others.
@@ -40,11 +41,11 @@ type WorkerProgressCallback = Arc<dyn Fn(&NodeId, Progress) + Send + Sync>;
 /// An upload of one file or directory to many workers. The source is read and hashed once and sent to all
 /// workers concurrently, each from its own resume position.
 ///
-/// Fast workers wait for a slow one for a total of at most [`lag_max`](Self::lag_max). A worker that is
-/// slower, disconnects or is not ready in time gets the rest separately after the others finish, which reads
-/// that part again. A disconnected worker therefore blocks no other worker. Only the overall result waits for
-/// it, up to the [retry timeout](Self::patience). A worker that is unreachable both at the start and
-/// afterwards is not waited for.
+/// Fast workers wait for a slow one for a total of at most [`lag_max`](Self::lag_max). A worker that exceeds
+/// this limit, disconnects or is not ready in time gets the rest separately after the others finish. That
+/// part of the source is then read again. A disconnected worker therefore blocks no other worker. Only the
+/// overall result waits for it, up to the [retry timeout](Self::patience). A worker that is unreachable both
+/// at the start and after the others finish is not waited for.
 #[derive(Clone)]
 pub struct FanOut {
     workers: BTreeMap<NodeId, WorkerHandle>,

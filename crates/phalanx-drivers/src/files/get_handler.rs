@@ -71,8 +71,8 @@ fn handle(source: &mut Source, command: FilesCommand) -> Result<FilesReply, File
 /// A received command that has not been replied to yet.
 type PendingCommand = (FilesCommand, CommandReply<Files>);
 
-/// Serves one fetch. If the caller abandons it, the task ends. A further command implies that the caller has
-/// received everything, because the command can overtake the transfer's receipt.
+/// Serves one fetch. If the caller abandons it, the task ends. A command that arrives after all data was sent
+/// also counts as confirmation of the transfer, because the command can overtake the transfer's receipt.
 async fn serve_fetch(
     cx: &TaskContext<Files>,
     mut source: Source,

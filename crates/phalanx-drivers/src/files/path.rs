@@ -83,8 +83,8 @@ pub(super) fn is_name(name: &str) -> bool {
 }
 
 /// Returns whether the target of a symbolic link, located `depth` directories below the top of the copy,
-/// stays within the copy. `..` is allowed only at the start, where the directories are real. After a
-/// component that is itself a link, `..` could lead anywhere.
+/// stays within the copy. `..` is allowed only at the start of the target, where it ascends through real
+/// directories. Later in the target it could follow a component that is itself a link, and so lead anywhere.
 pub(super) fn stays_inside(target: &str, depth: usize) -> bool {
     let mut names = target.split('/').filter(|name| !matches!(*name, "" | ".")).peekable();
     let mut ups = 0;

@@ -19,8 +19,8 @@ use super::stage::Stage;
 /// deadline.
 const SCAN_BYTES: u64 = 256 << 20;
 
-/// An incoming copy and the claim on it. They move into blocking work together, so the claim outlives that
-/// work.
+/// An incoming copy and the exclusive claim on it. Both move into each blocking operation, so the claim is
+/// not released while that operation runs.
 struct Staged {
     incoming: Incoming,
     _claim: Claim,

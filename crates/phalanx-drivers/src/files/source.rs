@@ -38,8 +38,8 @@ pub(super) struct Source {
     /// The position up to which the content stream has been hashed.
     cursor: Cursor,
     bytes_read: u64,
-    /// The indexes of files that have grown and must be hashed again. `rehash` holds the progress on the last
-    /// of them.
+    /// The indexes of files that have grown and must be hashed again. The last file in the list is hashed
+    /// first, and `rehash` holds its progress.
     grown: Vec<usize>,
     rehash: Box<Prefix>,
 }
@@ -234,7 +234,7 @@ impl Source {
         Ok(())
     }
 
-    /// Hashes files that have grown again, to verify that the bytes already read are unchanged. Reads at most
+    /// Rehashes the files that have grown, to verify that the bytes already read are unchanged. Reads at most
     /// `budget` bytes and returns whether the verification is complete.
     pub(super) fn confirm(&mut self, budget: u64) -> Result<bool, FilesError> {
         let mut left = budget;

@@ -139,8 +139,9 @@ pub(super) fn with_end_flag<T>(
     (content.chain(end), all)
 }
 
-/// Returns the result of a task after its content was sent. The transfer's receipt can be lost with the
-/// control node that carried it. The task then still has all the content, and nothing is sent again.
+/// Returns the result of a task after its content was sent. Waits for the result even if the transfer failed,
+/// because only the transfer's receipt may have been lost, for example with the control node that relayed it.
+/// In that case the task has all the content, and nothing is sent again.
 pub(super) async fn await_result(
     task: &TaskHandle<Files>,
     sent: Result<(), TransferError>,

@@ -31,7 +31,8 @@ pub enum FunctionError<E> {
         /// The function's types.
         theirs: Box<Signature>,
     },
-    /// The worker cannot decode the argument, because its type of the same name differs. Nothing has run.
+    /// The worker cannot decode the argument, because its argument type has the same name as the caller's but
+    /// a different definition. Nothing has run.
     #[error("the worker cannot decode the argument: caller and worker define its type differently")]
     Argument,
     /// The function panicked with this message, possibly truncated.
@@ -48,7 +49,8 @@ pub enum FunctionError<E> {
         /// The size limit in bytes.
         bytes_max: u64,
     },
-    /// The function ran, but the caller cannot decode the result, because its type of the same name differs.
+    /// The function ran, but the caller cannot decode the result, because its result type has the same name
+    /// as the worker's but a different definition.
     #[error("cannot decode the result: caller and worker define its type differently")]
     Result,
     /// The task was stopped before the function returned.

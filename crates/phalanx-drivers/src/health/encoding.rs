@@ -82,7 +82,8 @@ mod tests {
 
     use super::*;
 
-    /// Jobs are stored in this format, and workers of adjacent versions read it.
+    /// Checks that the encoding does not change, because jobs are stored in this format and workers of
+    /// adjacent versions read it.
     #[test]
     fn encoding_is_pinned() {
         for (probe, text) in [

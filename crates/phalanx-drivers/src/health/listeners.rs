@@ -22,7 +22,8 @@ pub(super) fn addresses(port: u16) -> io::Result<Vec<IpAddr>> {
             table => BufReader::new(table?),
         };
         for line in table.lines().skip(1) {
-            // Listeners come first. The connections after them may number hundreds of thousands.
+            // Stop at the first row that is not a listener. Listeners come first, and hundreds of thousands
+            // of connections may follow them.
             let Some((address, listened)) = listener(&line?) else { break };
             if listened == port && !found.contains(&address) {
                 found.push(address);

@@ -16,7 +16,7 @@ use super::{Probe, listeners};
 const LINE_BYTES_MAX: u64 = 1_024;
 
 /// Runs a TCP or HTTP probe against the local address `at`, or against any local address if `at` is
-/// unspecified. The inner result is the verdict.
+/// unspecified. The inner result says whether the probe passed, and if not, why.
 ///
 /// # Errors
 ///
@@ -156,8 +156,8 @@ mod tests {
         }
     }
 
-    /// Reruns itself in a child process with a low limit, so that the other tests keep their file
-    /// descriptors.
+    /// A probe that cannot get a file descriptor returns an error instead of a failed check. The test reruns
+    /// itself in a child process with a low open-file limit, so that other tests are not affected.
     #[tokio::test]
     async fn a_check_without_a_file_descriptor_has_no_verdict() {
         const IN_CHILD: &str = "PHALANX_TEST_FEW_FILES";

@@ -33,8 +33,8 @@ impl Budget {
     /// returns `false`.
     pub(crate) fn spend(&mut self, from: u64, to: u64) -> bool {
         let length = to.saturating_sub(from);
-        // After skipping, wait for half of the budget. Otherwise chunks would alternate between emitted and
-        // skipped.
+        // Once output has been skipped, resume emitting only when the budget is half full. Otherwise chunks
+        // would alternate between emitted and skipped.
         let needed = if self.skipped.is_some() { length.max(self.bytes_max / 2) } else { length };
         if self.available >= needed {
             self.available -= length;

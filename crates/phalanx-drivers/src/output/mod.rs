@@ -12,11 +12,12 @@ pub(crate) use tail::Tail;
 /// The number of trailing output lines included in a task's result.
 pub const LAST_LINES: usize = 50;
 
-/// The maximum length in bytes of each trailing line in a task's result. Longer lines are truncated there,
-/// but not in the output itself.
+/// The maximum length in bytes of each trailing line in a task's result. Longer lines are truncated only in
+/// the result, not in the output itself.
 pub const LAST_LINE_BYTES_MAX: usize = 1 << 10;
 
-/// The reason reported for a program that was killed because its limit or the machine ran out of memory.
+/// The reason reported for a program that was killed because it exceeded its memory limit or the machine ran
+/// out of memory.
 pub(crate) const OUT_OF_MEMORY: &str = "out of memory";
 
 /// An output stream of a program or container.

@@ -16,7 +16,7 @@ impl Tail {
     /// Appends a chunk of output.
     pub(crate) fn push(&mut self, stream: Stream, bytes: &[u8]) {
         let mut bytes = bytes;
-        // Scan only the last lines of a chunk with very many, because output can run to gigabytes.
+        // If the chunk has very many lines, scan only the last ones, because output can run to gigabytes.
         let newlines = bytes.iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n');
         if let Some((at, _)) = newlines.map(|(at, byte)| (at, *byte)).nth(LAST_LINES) {
             self.lines.clear();

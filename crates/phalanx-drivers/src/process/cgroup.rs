@@ -18,7 +18,8 @@ use super::parent::ParentCgroup;
 /// The period of the CPU quota in microseconds: the kernel's default.
 const CPU_PERIOD: u64 = 100_000;
 
-/// The smallest CPU quota that the kernel accepts. A smaller value would leave the program unlimited.
+/// The smallest CPU quota that the kernel accepts, in microseconds. The kernel rejects a smaller value, which
+/// would leave the program unlimited.
 const CPU_QUOTA_MIN: u64 = 1_000;
 
 /// The file that lists a cgroup's processes.

@@ -67,7 +67,7 @@ pub enum Said {
     },
     /// The program closed its standard input. Queued writes are lost.
     StdinClosed,
-    /// The worker restarted and resumed the task. This is the first event of the new boot. Output events
+    /// The worker restarted and resumed the task. This is the first event after the restart. Output events
     /// continue from `from` and may repeat earlier output with the same offsets. Any output between the last
     /// event and `from` is in the log.
     Kept {
@@ -150,8 +150,9 @@ pub struct Follow {
     pub task: TaskId,
     /// The offset of the first byte to read.
     pub from: u64,
-    /// The maximum number of bytes to return, capped at [`PAGE_BYTES_MAX`]. With 0, the request fails with
-    /// [`ProcessError::Disk`] if the offset is missing because the worker could not write it to disk.
+    /// The maximum number of bytes to return, capped at [`PAGE_BYTES_MAX`]. The value 0 asks why output is
+    /// missing: the request fails with [`ProcessError::Disk`] if the worker could not write the output at
+    /// `from` to disk.
     pub bytes_max: u32,
     /// How long to wait, in milliseconds, if there is no output yet and the program is running. Capped at 20
     /// seconds.

@@ -49,7 +49,8 @@ pub async fn follow(
 }
 
 /// Returns the disk error that left, or will leave, a gap at `offset` in a task's log. Returns `None` if the
-/// output was only rotated out, or if the worker does not know, as after a restart or before version 0.1.2.
+/// output was only rotated out. Also returns `None` if the worker does not know the cause, for example
+/// because it has restarted or is older than version 0.1.2.
 ///
 /// # Errors
 ///

@@ -1,5 +1,6 @@
-//! The deadlines that a supervisor enforces by itself, so that they hold while the worker is frozen or dead: the lease of a task with
-//! `stop-after`, and the timeout.
+//! The deadlines that a supervisor enforces by itself, so that they hold while the worker is frozen or dead.
+//! One is the run's timeout. The other is the lease of a task with `stop-after`, which expires when the
+//! worker has had no contact with a control node for that long.
 //!
 //! Times use `CLOCK_BOOTTIME`, which is shared by all processes of a machine, cannot be set, and keeps
 //! counting during a suspend.
@@ -25,7 +26,8 @@ fn now_ms() -> u64 {
 
 /// Converts an instant of this process to `CLOCK_BOOTTIME`.
 pub(super) fn boot_time_ms(at: Instant) -> u64 {
-    // In this order, a stall between the two readings makes the result earlier, never later.
+    // Read `CLOCK_BOOTTIME` first, so that a stall between the two readings makes the result earlier, never
+    // later.
     let (now_ms, now) = (now_ms(), tokio::time::Instant::now().into_std());
     let (ahead, behind) = (at.saturating_duration_since(now), now.saturating_duration_since(at));
     now_ms.saturating_add(milliseconds(ahead)).saturating_sub(milliseconds(behind))
@@ -63,7 +65,8 @@ impl Schedule {
                 next => Action::SleepUntil(next.map_or(u64::MAX, |(at, _)| at)),
             };
         }
-        // The lease also shortens a longer grace period, because the task's replacement does not wait for it.
+        // An expired lease cuts a longer grace period short, because the task's replacement starts without
+        // waiting for this program to exit.
         let lease = lease_ms.map(|at| at.saturating_add(milliseconds(DISCONNECT_GRACE)));
         let timeout = timeout_at
             .filter(|_| matches!(self.expiry, Some(Expiry::Timeout { .. })))

@@ -1,8 +1,8 @@
 //! Environment variables that inject code into a program.
 //!
-//! The list of allowed programs guarantees that a worker runs only those, so a caller must not be able to
-//! bypass it through the environment. Variables whose only purpose is to name or hold code are rejected.
-//! Search paths and options are allowed, because jobs have legitimate uses for them.
+//! A worker's list of allowed programs is meant to guarantee that it runs only those, so a caller must not be
+//! able to bypass the list through the environment. Variables whose only purpose is to name or hold code are
+//! rejected. Search paths and options are allowed, because jobs have legitimate uses for them.
 
 /// The environment variables that inject code into a program. Callers may set them only if the worker's
 /// policy [allows](super::Policy::allow_environment) it. A trailing `*` matches any suffix.

@@ -71,8 +71,8 @@ impl Drop for Registered {
         self.shared.tasks().end(&self.name, |live| {
             live.log_failure().is_some() || (live.ended().is_some() && !task_dir::has_end(&directory))
         });
-        // The supervisor normally removes the cgroups. This covers one that did not get that far. Occupied
-        // cgroups remain.
+        // The supervisor normally removes the cgroups, so this matters only if it died first. Cgroups that
+        // still contain processes remain.
         self.groups.remove();
     }
 }
@@ -243,7 +243,8 @@ fn page(
     if !directory.is_dir() {
         return Err(ProcessError::NoSuchLog);
     }
-    // Check in this order, so that a task that ends between the two checks is not reported as lost.
+    // Check the lock before reading the exit status, so that a task that ends between the two steps is not
+    // reported as lost.
     let is_over = !is_running && !task_dir::is_locked(directory);
     let ended = task_dir::read_end(directory).map_err(|error| disk(&error))?.or(known.ended);
     let limit = Limit { bytes_max: bytes_max.clamp(1, PAGE_BYTES_MAX), chunks_max: PAGE_CHUNKS_MAX };
@@ -371,8 +372,6 @@ impl Shared {
         }
     }
 }
-
-// How a worker enforces the limits of a program, and what it reports when it cannot.
 
 /// The warning, logged once, that memory limits are enforced as address space limits.
 const NO_MEMORY_LIMIT: &str = "no cgroup enforces the memory limits of programs, so the address space of each process is limited \

@@ -242,7 +242,8 @@ impl<'a> Monitor<'a> {
                     () = serving => Wakeup::Served,
                     () = enough => Wakeup::Served,
                 },
-                // A worker shutdown is reported through the task's signals.
+                // `None` means that the worker is shutting down, which is handled through the task's signals
+                // instead.
                 None => match self.cx.outgoing().await {
                     Some(reader) => Wakeup::Reader(reader),
                     None => pending().await,
@@ -364,7 +365,7 @@ impl<'a> Monitor<'a> {
 
     async fn write(&mut self, bytes: Bytes) -> Result<(), ProcessError> {
         if bytes.len() > WRITE_BYTES_MAX {
-            return Err(ProcessError::Invalid(format!("a write of more than {WRITE_BYTES_MAX} bytes")));
+            return Err(ProcessError::Invalid(format!("the write is larger than {WRITE_BYTES_MAX} bytes")));
         }
         match &mut self.stdin {
             Stdin::Closed => return Err(ProcessError::StdinClosed),
@@ -391,8 +392,6 @@ impl<'a> Monitor<'a> {
         self.send(&Request::Signal(Signal::TERM.as_raw())).await;
     }
 }
-
-// The initial state from which a task monitors its program.
 
 /// The settings with which a task monitors its program.
 pub(super) struct TaskSettings {

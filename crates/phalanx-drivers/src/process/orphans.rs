@@ -30,7 +30,7 @@ fn mark_of(directory: &Path) -> u64 {
 /// Marks this process and its descendants as belonging to the task with this directory.
 pub(super) fn mark(directory: &Path) {
     let limit = Rlimit { current: Some(mark_of(directory)), ..getrlimit(Resource::Locks) };
-    // Under a finite hard limit the program runs without a mark.
+    // This fails if the hard limit is finite, in which case the program runs without a mark.
     let _ = setrlimit(Resource::Locks, limit);
 }
 

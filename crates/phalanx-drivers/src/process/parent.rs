@@ -83,7 +83,8 @@ fn group_of(own: &str, controller: Option<&str>) -> Option<PathBuf> {
         fields.next().filter(|_| is_match)
     })?;
     let group = Path::new(group.trim_start_matches('/'));
-    // Another driver in this process may already have moved it to the leaf.
+    // If the path ends in the leaf cgroup, another driver in this process has already moved the process
+    // there, so return the leaf's parent.
     Some(if group.ends_with(LEAF) { group.parent()? } else { group }.to_owned())
 }
 

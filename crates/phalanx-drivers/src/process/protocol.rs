@@ -1,9 +1,10 @@
 //! The protocol between a worker and a program's supervisor, carried over the supervisor's standard input and
 //! output.
 //!
-//! The two are usually the same build, but the supervisor of a kept program outlives an upgrade of the worker. So a message only grows at
-//! its end: an older reader ignores the extra bytes, and [`decode`] fills in those that an older writer left out. A new variant is sent
-//! only to a peer that is known to understand it.
+//! The two are usually the same build, but the supervisor of a kept program outlives an upgrade of the
+//! worker. New fields are therefore added only at the end of a message. An older reader ignores the extra
+//! bytes, and [`decode`] fills in the fields that an older writer left out. A new variant is sent only to a
+//! peer that is known to understand it.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};

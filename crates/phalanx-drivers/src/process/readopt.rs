@@ -1,7 +1,7 @@
 //! Resumes the kept programs of an earlier worker process and cleans up after the others.
 //!
-//! Only the supervisor is trusted: it holds a lock while it lives and responds on its socket. A process ID
-//! proves nothing, because IDs are reused.
+//! Only the supervisor is evidence that a program is still running: it holds a lock while it lives and
+//! responds on its socket. A process ID proves nothing, because IDs are reused.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -32,8 +32,8 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 const EXIT_POLLS_MAX: usize = 250;
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How much of the output sent to the previous worker process is emitted again. Covers pipe buffers and
-/// events that were in flight to a control node.
+/// How many bytes of the output sent to the previous worker process are emitted again. This covers output
+/// that may have been lost in pipe buffers or in events that were in flight to a control node.
 const REPLAY_BYTES: u64 = 256 << 10;
 
 /// Kills the processes, and removes the cgroups, that killed supervisors have left behind.
@@ -121,8 +121,9 @@ async fn find(cx: &Arc<TaskContext<Process>>, directory: &Path) -> KeptState {
         async move { cx.blocking(move || task_dir::is_locked(&directory)).await.unwrap_or(false) }
     };
     if !is_supervised(directory).await {
-        // A supervisor that was starting when the previous process died has no lock yet. It must not start
-        // the program now, and checks for this marker once it has the lock.
+        // A supervisor that was still starting when the previous worker process died has no lock yet. Mark
+        // the task as abandoned, so that such a supervisor does not start the program: it checks for the
+        // marker once it has the lock.
         task_dir::abandon(directory);
         if !is_supervised(directory).await {
             return ended(directory);
@@ -222,6 +223,7 @@ pub(super) async fn close(
         }
         drop(registered);
     };
-    // The work does not panic, and a panic would be of no use to a caller that waits for the task's result.
+    // Ignore the result. It is an error only if the cleanup panics, which is of no use to a caller that waits
+    // for the task's result.
     let _ = cx.blocking(work).await;
 }

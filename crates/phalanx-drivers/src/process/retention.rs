@@ -1,7 +1,8 @@
 //! Log retention: tracks task directories and evicts the oldest finished ones to make space for new tasks.
 //!
 //! A worker may keep thousands of directories, so each is inspected once after its task ends rather than at
-//! every start. All are rescanned if something else changes the root, such as an operator who frees space.
+//! every task start. All are rescanned if something else changes the root directory, for example an operator
+//! who deletes logs to free space.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder};
@@ -76,7 +77,8 @@ impl Retention {
         let directory = root.join(name);
         let mut removed = 0;
         while let Err(error) = DirBuilder::new().mode(0o700).create(&directory) {
-            // Operators free a full disk by running programs, and those need a directory.
+            // Evict old logs if the disk is full, because operators free space by running programs, and each
+            // program needs a directory.
             let may_help = error.kind() == io::ErrorKind::StorageFull && removed < DISK_FULL_EVICTIONS_MAX;
             if !may_help || !self.remove_oldest(root, &is_running)? {
                 return Err(error.into());

@@ -52,7 +52,7 @@ pub enum WhenAgentEnds {
     /// The program and its descendants are killed, and its task is lost.
     #[default]
     Kill,
-    /// The program keeps running, and the worker's next boot resumes its task with the same ID, output and
+    /// The program keeps running, and the restarted worker resumes its task with the same ID, output and
     /// input. The exit status is preserved even if the program exits in between. The worker's policy must
     /// allow this. A program that was asked to stop is no longer kept.
     Keep,
@@ -170,8 +170,9 @@ impl Run {
         self
     }
 
-    /// Limits how long the program may run. Then it gets SIGTERM, and SIGKILL after its job's `stop-grace` (ten seconds
-    /// without a job). Its task fails with [`ProcessError::ExitedBadly`](super::ProcessError::ExitedBadly), whatever its exit code.
+    /// Limits how long the program may run. When the timeout expires, the program gets SIGTERM, followed by
+    /// SIGKILL after its job's `stop-grace` (ten seconds without a job). Its task fails with
+    /// [`ProcessError::ExitedBadly`](super::ProcessError::ExitedBadly), whatever its exit code.
     ///
     /// The timeout is stored in [`environment`](Run::environment), but the program does not see it. A worker older than 0.1.13 refuses
     /// the run with [`ProcessError::Invalid`](super::ProcessError::Invalid).

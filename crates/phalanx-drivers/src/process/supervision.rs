@@ -1,5 +1,5 @@
-//! The supervisor: a small process between the worker and one program, which outlives either for as long as
-//! necessary.
+//! The supervisor: a small process between the worker and one program. It keeps running after either of them
+//! exits, for as long as it is needed.
 //!
 //! The supervisor is the program's parent, so it never misses the exit. It is a subreaper, so processes that
 //! leave the program's group cannot escape. Its standard input closes when the worker's process dies for any
@@ -135,7 +135,8 @@ impl Sink {
         self.with(|state| {
             let end = state.log.as_ref().map_or(0, LogWriter::end);
             state.worker = Some(Box::new(worker));
-            // Read this under the lock. While no requests arrive, it changes only under this lock.
+            // Read the stdin queue length while holding the sink's lock. No requests arrive at this point, so
+            // the length changes only under that lock.
             let stdin_waiting = stdin.waiting();
             state.send(&Report::Status(SupervisorStatus {
                 pid,
@@ -162,7 +163,8 @@ impl SinkState {
 }
 
 fn supervise(begin: &StartSpec, sink: &Arc<Sink>) -> io::Result<Ended> {
-    // Held for this process's lifetime, so that a worker that evicts old logs sees that this one is in use.
+    // Hold the lock for this process's lifetime, so that a worker that evicts old logs sees that this task's
+    // directory is in use.
     let _in_use = super::task_dir::lock(&begin.directory)?;
     sink.open_log(begin);
     if is_abandoned(&begin.directory) {

@@ -26,11 +26,13 @@ use crate::timeout::milliseconds;
 /// The path of the current process's executable, valid even if the file was replaced or removed.
 pub(super) const OWN_PROGRAM: &str = "/proc/self/exe";
 
-/// The first command-line argument that selects supervisor mode. `LAUNCH` selects launcher mode.
+/// The first command-line argument of a process that is to run as a supervisor. The launcher gets `LAUNCH`
+/// instead.
 const SUPERVISE: &str = "--phalanx-supervise";
 pub(super) const LAUNCH: &str = "--phalanx-launch";
 
-/// The second command-line argument that prevents a supervisor and its program from gaining privileges.
+/// The optional second command-line argument of a supervisor. It prevents the supervisor and its program from
+/// gaining privileges.
 const NO_NEW_PRIVILEGES: &str = "--no-new-privileges";
 
 /// Whether this process has called [`supervise_if_asked`].
@@ -236,8 +238,8 @@ impl SupervisorHandle {
         self.send_deadline_request(&Request::Stopping).await;
     }
 
-    /// Sends a deadline request if the supervisor supports it. An older supervisor would treat an undecodable
-    /// request as the worker's exit.
+    /// Sends a deadline request only if the supervisor supports it, because an older supervisor treats a
+    /// request that it cannot decode as the worker's exit.
     async fn send_deadline_request(&mut self, request: &Request) {
         if self.enforces_deadlines {
             // This fails only if the supervisor is gone.

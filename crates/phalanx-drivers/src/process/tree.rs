@@ -1,7 +1,8 @@
 //! The processes of one program: the leader, its process group, and processes that have left the group.
 //!
 //! A process ID can be reused once the process is reaped. The leader is therefore signaled only before it is
-//! reaped, and reaped only after its group was killed. Until then no other process can have its ID.
+//! reaped, and reaped only after its group was killed. Until the leader is reaped, no other process can have
+//! its ID.
 
 use std::fs;
 use std::io;
@@ -42,8 +43,8 @@ impl Tree {
     pub(super) fn signal(&self, signal: Signal) {
         let gone = self.is_reaped.lock().unwrap_or_else(PoisonError::into_inner);
         if !*gone {
-            // A launcher with a terminal does not lead a group at first. If the group is empty, the exit is
-            // imminent.
+            // Fall back to signaling the leader itself, because a launcher with a terminal does not lead a
+            // group at first. Otherwise, an empty group means that the program is about to exit.
             if kill_process_group(self.leader, signal).is_err() {
                 let _ = kill_process(self.leader, signal);
             }

@@ -1,8 +1,8 @@
 //! The parts of the Kubernetes API objects that discovery needs: `discovery.k8s.io/v1` EndpointSlices and
 //! `v1` Pods.
 //!
-//! An empty list may be `null` or absent. Any condition may be absent too, which means unknown; the API
-//! reference says to assume the favorable value.
+//! An empty list may be `null` or absent. An absent condition means "unknown", and the API reference says to
+//! assume the healthy value in that case.
 
 use std::net::IpAddr;
 

@@ -11,12 +11,12 @@ use super::limits::Limits;
 use super::reference::{Pattern, Reference};
 use super::run::{ARGUMENTS_MAX, Mount, MountSource, PARTS_MAX, Run, TEXT_BYTES_MAX};
 
-/// The default limit on concurrent containers: what a small machine can run.
+/// The default limit on concurrent containers, chosen so that a small machine can run that many.
 const CONTAINERS_MAX: u32 = 16;
 /// The default process limit per container: enough for a large program, but stops a fork bomb.
 const PROCESSES_MAX: u32 = 1_024;
-/// The default rate limit for output events, in bytes per second: as much as a person or a build server
-/// reads.
+/// The default rate limit for output events, in bytes per second. It is enough for output that a person or a
+/// build server reads.
 const EVENT_BYTES_PER_SECOND: u64 = 1 << 20;
 /// The default size limit of the daemon's log of one container: enough for an operator to inspect on the
 /// machine.
@@ -37,7 +37,7 @@ pub enum Access {
     ReadWrite,
 }
 
-/// The action that a starting worker takes on containers from its earlier boots.
+/// The action that a starting worker takes on containers left by its earlier runs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum OnOrphans {
     /// Remove the containers, except those that have exited and were to be kept.
@@ -257,7 +257,8 @@ impl Policy {
         self
     }
 
-    /// Sets the action taken on containers from earlier boots. Default: [`OnOrphans::Remove`].
+    /// Sets the action taken on containers left by earlier runs of the worker. Default:
+    /// [`OnOrphans::Remove`].
     #[must_use]
     pub fn on_orphans(mut self, on_orphans: OnOrphans) -> Self {
         self.on_orphans = on_orphans;
@@ -270,7 +271,8 @@ impl Policy {
             let pattern = Pattern::parse(image).ok_or_else(|| PolicyError::Image(image.clone()))?;
             self.patterns.push(pattern);
         }
-        // `container:…` would join the network of any other container, whoever owns it.
+        // Reject names such as `container:…`, which would join the network of any other container, whoever
+        // owns it.
         if let Some(network) = self.networks.iter().find(|name| !is_object_name(name)) {
             return Err(PolicyError::Network(network.clone()));
         }

@@ -21,9 +21,9 @@ pub const LIST_BYTES_MAX: usize = 16 << 20;
 
 /// A file, directory or symbolic link in a manifest.
 ///
-/// A link is listed as a file whose content is its target, with the link type in its mode and a trailing `/`
-/// on its path, which makes earlier versions reject it. An entry that cannot be copied is listed in the same
-/// way, without content.
+/// A link is listed as a file whose content is the link's target. Its mode has the link type bits, and its
+/// path has a trailing `/`, so that earlier versions of Phalanx reject the entry. An entry that cannot be
+/// copied is listed in the same way, without content.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
     /// The path relative to the top of the copy. Empty for the top entry itself.
@@ -285,8 +285,8 @@ impl Manifest {
 }
 
 /// Computes one hash for the content before an offset, from the hashes of the completed files and of the
-/// current file's prefix. Empty entries are ignored, because at the same offset they may or may not be
-/// completed.
+/// current file's prefix. Empty entries are ignored, because two cursors at the same offset may differ in
+/// whether they have passed such an entry.
 pub(super) fn prefix_digest(manifest: &Manifest, digests: &[Digest], prefix: Option<Digest>) -> Digest {
     let done = manifest.entries.iter().zip(digests).filter(|(entry, _)| entry.bytes() > 0);
     let mut hasher = blake3::Hasher::new();

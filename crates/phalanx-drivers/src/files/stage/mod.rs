@@ -14,8 +14,8 @@ use super::error::{At, FilesError};
 use super::manifest::{Cursor, Entry, EntryKind, Manifest};
 use super::path::{PARTIALS, RelativePath, shown, stays_inside};
 
-/// The number of interrupted copies that a root keeps before the oldest are deleted. Callers that resume do
-/// so within minutes.
+/// The number of interrupted copies that a root keeps before the oldest are deleted. A few are enough,
+/// because callers that resume do so within minutes.
 const PARTIALS_MAX: usize = 64;
 
 /// The maximum number of entries listed in the directory of partial copies.

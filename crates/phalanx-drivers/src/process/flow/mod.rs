@@ -5,9 +5,9 @@
 //! caller's [`Output`]. The pipe and each stream's window provide the buffering. Any hop may fail, so the
 //! worker retains unconfirmed output, and the reader counts what it has received and requests the rest again.
 //!
-//! All parties see one sequence of records, and a *position* is a byte offset in it. A transfer carries at
-//! most [`TRANSFER_BYTES_MAX`] bytes. Its completion confirms them, and the next transfer starts where it
-//! ended.
+//! All parties see one sequence of records, and a *position* is a byte offset in that sequence. A transfer
+//! carries at most [`TRANSFER_BYTES_MAX`] bytes. Completing a transfer confirms its bytes, and the next
+//! transfer starts where it ended.
 
 mod outlet;
 mod reader;
@@ -87,7 +87,8 @@ struct End {
 mod tests {
     use super::*;
 
-    /// Workers and readers of adjacent versions exchange this format.
+    /// Checks that the wire format does not change, because workers and readers of adjacent versions exchange
+    /// it.
     #[test]
     fn the_wire_format_is_pinned() {
         assert_eq!(ReadRequest { from: 300 }.to_note(), [1, 0xac, 0x02]);

@@ -24,8 +24,9 @@ impl Outlet {
         Ok(Self(Mutex::new(Some(File::from(pipe)))))
     }
 
-    /// Calls `note`, then writes a chunk of output, blocking while the pipe is full. Both happen under one
-    /// lock, so the order across streams matches the log. Does not block if the reader is gone.
+    /// Calls `note`, which logs the chunk, and then writes the chunk to the pipe, blocking while the pipe is
+    /// full. Both happen under one lock, so the order across streams matches the log. Does not block if the
+    /// reader is gone.
     pub(in crate::process) fn send(&self, stream: Stream, bytes: &[u8], note: impl FnOnce()) {
         let mut pipe = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         note();

@@ -10,7 +10,8 @@ use super::record::{Decoder, Malformed, Piece};
 use super::{End, ReadRequest};
 use crate::process::class::{Chunk, Exit, Process};
 
-/// How long to keep retrying while links and owners change.
+/// How long to keep retrying while the worker is unreachable, for example while it reconnects or moves to
+/// another control node.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The delay between retries.
@@ -42,7 +43,8 @@ pub enum OutputError {
     Malformed,
 }
 
-/// Returns whether a retry may succeed, because links and owners change.
+/// Returns whether a retry may succeed, for example after the worker has reconnected or moved to another
+/// control node.
 fn is_transient(error: &TransferError) -> bool {
     match error {
         TransferError::LinkLost => true,
@@ -77,7 +79,8 @@ pub struct Output {
     counts: [u64; 2],
     end: Option<End>,
     notice: Option<String>,
-    /// Whether the notice has been recorded. Every transfer repeats it.
+    /// Whether the worker's warning about its log has been stored. Every transfer repeats the warning, but it
+    /// is reported only once.
     has_seen_notice: bool,
     /// When the link was lost, if nothing has been received since.
     lost_since: Option<Instant>,

@@ -214,7 +214,8 @@ mod tests {
         }
     }
 
-    /// The worker discards confirmed bytes, and a transfer may end inside a header or control record.
+    /// Decoding continues correctly wherever a transfer ends, even inside a header or control record. This
+    /// matters because the worker discards confirmed bytes and cannot resend them.
     #[test]
     fn transfer_resumes_at_any_position() {
         let records = [record(Kind::Stdout, b"one"), record(Kind::Stderr, b"two"), record(Kind::End, b"all")];

@@ -15,12 +15,13 @@ use super::{ReadRequest, TRANSFER_BYTES_MAX};
 use crate::process::class::Process;
 use crate::process::live::LiveTask;
 
-/// How long a program waits for a reader whose link was lost. Longer than the reader's retry timeout. Later
-/// output goes only to the log.
+/// How long a program waits for a reader whose connection was lost. It is longer than the reader's retry
+/// timeout. Once it expires, output goes only to the log.
 const LOST_READER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long a program waits for a reader that abandoned its transfer. Such a reader has exited, unless the
-/// control node in between left or lost contact with it.
+/// How long a program waits for a reader that abandoned its transfer. It is shorter than for a lost
+/// connection, because such a reader has usually exited. The exception is when the relaying control node left
+/// the cluster or lost contact with the reader.
 const ABANDONED_READER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The read buffer size, equal to a pipe's capacity. Small chunks share one buffer.

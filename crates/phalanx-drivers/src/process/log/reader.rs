@@ -230,7 +230,8 @@ mod tests {
         assert_eq!((page.gap, page.next), (Some(Gap { from: 100, to: 150 }), 150));
     }
 
-    /// Skipping matters because segments can be many megabytes.
+    /// Records can be skipped up to the end of a segment without reading their content. This matters because
+    /// segments can be many megabytes.
     #[test]
     fn records_are_skipped_by_seeking() {
         let directory = tempfile::tempdir().unwrap();

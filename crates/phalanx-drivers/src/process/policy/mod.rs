@@ -20,7 +20,7 @@ const SEARCH: [&str; 4] = ["/usr/local/bin", "/usr/bin", "/bin", "/usr/sbin"];
 const CGROUP_MOUNT: &str = "/sys/fs/cgroup";
 const OWN_CGROUPS: &str = "/proc/self/cgroup";
 
-/// The default limit on concurrent programs: what a small machine can run.
+/// The default limit on concurrent programs, chosen so that a small machine can run that many.
 const PROGRAMS_MAX: u32 = 64;
 /// The default size limit of one program's log: enough for a long build's output.
 const LOG_BYTES_MAX: u64 = 8 << 20;
@@ -28,8 +28,8 @@ const LOG_BYTES_MAX: u64 = 8 << 20;
 const LOGS_BYTES_MAX: u64 = 1 << 30;
 /// The default number of finished programs' logs to keep: about a day's worth, and still quick to list.
 const LOGS_KEPT_MAX: usize = 1_000;
-/// The default rate limit for output events, in bytes per second: as much as a person or a build server
-/// reads. A hundred programs fit on a gigabit link.
+/// The default rate limit for output events, in bytes per second. It is enough for output that a person or a
+/// build server reads, and low enough that a hundred programs fit on a gigabit link.
 const EVENT_BYTES_PER_SECOND: u64 = 1 << 20;
 /// The default rate at which output is read, in bytes per second. Keeps a program that floods its output from
 /// monopolizing the disk and the worker.
@@ -295,8 +295,8 @@ impl Policy {
     fn parent(&self) -> Result<Option<ParentCgroup>, PolicyError> {
         let Some(path) = &self.cgroup else { return Ok(None) };
         let parent = ParentCgroup::find(CGROUP_MOUNT.as_ref(), path, || fs::read_to_string(OWN_CGROUPS));
-        // A restarted service cannot rejoin its cgroup while that cgroup still enables controllers for kept
-        // programs.
+        // Kept programs cannot live under the worker's own cgroup: a restarted service cannot rejoin that
+        // cgroup while it still enables controllers for them.
         let parent = parent.filter(|parent| !(parent.is_below_own() && self.keeps));
         parent.map(Some).ok_or_else(|| PolicyError::Cgroup(path.clone()))
     }

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use super::error::WasmError;
 
-/// The length of a module's history of default versions, including the current one. Older versions must be
-/// selected by name.
+/// The number of default versions that a module's rollback history holds, including the current one. To
+/// return to an older version, switch to it by name.
 pub(super) const DEFAULTS_MAX: usize = 8;
 
 /// The history of default versions for each module, with the current one last.
