@@ -24,9 +24,9 @@ pub struct Config {
     /// Whether [`Config::suspicion`] grows with the cluster, by one [`Config::gossip_period`] for each
     /// doubling beyond ten nodes. A suspicion and its refutation take that much longer to reach every member.
     pub suspicion_grows: bool,
-    /// The suspicion timeout when a lost link is evidence that the member's process has exited. It should
-    /// span several gossip periods, because the evidence can be forged. It is capped at
-    /// [`Config::suspicion`].
+    /// The suspicion timeout when a lost link is evidence that the member's process has exited. The evidence
+    /// can be forged, so this should span several gossip periods, in which the member can refute it. It is
+    /// capped at [`Config::suspicion`].
     pub suspicion_with_evidence: Duration,
     /// The interval between two rounds of gossip.
     pub gossip_period: Duration,
@@ -87,7 +87,7 @@ impl Config {
     pub const ANNOUNCE_BACKOFF_MAX: u32 = 8;
 
     /// Returns the preset for a local network, with round trips well below 300 ms. A failure is detected in 5
-    /// to 7 seconds, or in 2 with link evidence.
+    /// to 7 seconds, or in 2 if a lost link shows that the process has exited.
     #[must_use]
     pub fn lan() -> Self {
         Self {
@@ -110,7 +110,8 @@ impl Config {
     }
 
     /// Returns the preset for the internet, with round trips below a second. A failure is detected in 25 to
-    /// 30 seconds, or in 6 with link evidence. Bursts of packet loss are tolerated.
+    /// 30 seconds, or in 6 if a lost link shows that the process has exited. Bursts of packet loss are
+    /// tolerated.
     #[must_use]
     pub fn wan() -> Self {
         Self {
@@ -126,8 +127,8 @@ impl Config {
         }
     }
 
-    /// Returns the preset for nodes on one machine, with shorter timeouts and an earlier `Gone`. It is too
-    /// aggressive for machines that are suspended or overloaded.
+    /// Returns the preset for nodes on one machine. Its timeouts are shorter, and a down member becomes
+    /// `Gone` sooner. It is too aggressive for machines that are suspended or overloaded.
     #[must_use]
     pub fn local() -> Self {
         Self {
@@ -187,8 +188,9 @@ impl Config {
     /// Returns the suspicion timeout for a cluster of `size` nodes.
     ///
     /// hashicorp/memberlist multiplies the timeout by log10 of the size, because its suspects learn of a
-    /// suspicion only by gossip. Here, every member that learns of it notifies the suspect directly and gets
-    /// the refutation on the same link, so only the extra gossip rounds are added.
+    /// suspicion only by gossip. Here, every member that learns of a suspicion notifies the suspect directly,
+    /// and gets the refutation on the same link. The timeout therefore grows only by the extra gossip rounds
+    /// that a larger cluster needs.
     #[must_use]
     pub fn suspicion_at(&self, size: usize) -> Duration {
         const FLAT_UP_TO: f64 = 10.0;

@@ -193,7 +193,8 @@ impl Detector {
     }
 
     /// Restarts the detector under the next gossip epoch. Suspects become alive, and down members are
-    /// forgotten. The count of missed probes is kept, unless a member has just `answered`.
+    /// forgotten. The count of missed probes is reset only if `answered` is set, which means that a member
+    /// has just replied.
     pub(crate) fn restart(&mut self, now: Instant, seed: u64, answered: bool) {
         let Some(identity) = self.identity().renew() else { return };
         let as_alive = |member: &Member| Member::new(member.id().clone(), member.incarnation(), State::Alive);
@@ -436,8 +437,8 @@ impl Detector {
         let Some((helpers, probe_number)) = request else { return };
         for helper in helpers {
             self.send(&helper, Message::PingReq { target: probed.clone(), probe_number });
-            // A helper sends nothing if it cannot reach the target either. Ping it directly too, or losing
-            // half of the cluster would look like isolation.
+            // A helper sends nothing if it cannot reach the target either. So also ping the helper itself.
+            // Otherwise, losing half of the cluster would look as if this node were isolated.
             if self.health.is_uncertain() {
                 self.send(&helper, Message::Ping(probe_number));
             }
@@ -463,9 +464,9 @@ impl Detector {
         suspects.filter(|member| member.id().node() != self.identity().node())
     }
 
-    /// Handles evidence that the process of `boot` has exited. The member becomes suspect at once, which is
-    /// gossiped so that it can refute, and is declared down after a shorter timeout. Returns whether there
-    /// was such a member.
+    /// Handles evidence that the process `boot` has exited. The member becomes suspect at once, with a
+    /// shorter suspicion timeout. The suspicion is gossiped, so that the member can refute it. Returns
+    /// whether there was such a member.
     pub(crate) fn suspect(&mut self, now: Instant, boot: &Boot) -> bool {
         let member = self.member(&boot.node);
         let member =
@@ -532,9 +533,9 @@ impl Detector {
         self.config.suspicion_at(self.tuned_for.0) * self.health.multiplier()
     }
 
-    /// The timer gate: returns `false` for a suspicion timer whose member is no longer suspect in that
-    /// incarnation. foca would otherwise notify the member that it is down despite its refutation, and a
-    /// healthy node would renew its identity.
+    /// Returns `false` for a suspicion timer whose member is no longer suspect in that incarnation. Without
+    /// this filter (the *timer gate*), foca would notify the member that it is down despite its refutation,
+    /// and a healthy node would renew its identity.
     fn may_fire(&self, timer: &Timer) -> bool {
         #[cfg(test)]
         if self.gate_open {

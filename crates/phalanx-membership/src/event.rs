@@ -13,19 +13,20 @@ pub const EVENTS_MAX: usize = 1_024;
 /// A change in a member's state or in the roster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MemberEvent {
-    /// A previously unknown boot is alive: a new node has joined, or a known one has restarted.
+    /// A node with a previously unknown name or generation is alive: a new node has joined, or a known one
+    /// has restarted.
     Joined(MemberView),
-    /// A boot that was suspect or down is alive again.
+    /// A member that was suspect or down is alive again, without having restarted.
     Up(Boot),
-    /// A boot missed a probe and is suspected of failure. It still counts as alive.
+    /// A member missed a probe and is suspected of failure. It still counts as alive.
     Suspect(Boot),
-    /// A boot was declared down, because it did not refute a suspicion in time.
+    /// A member was declared down, because it did not refute a suspicion in time.
     Down(Boot),
-    /// A boot left the cluster gracefully.
+    /// A member left the cluster gracefully.
     Left(Boot),
-    /// A boot was dropped from the member list, because it was removed or has long been down or gone.
+    /// A member was dropped from the member list, because it was removed or has long been down or gone.
     Removed(Boot),
-    /// An operator removed the local boot, which now leaves. The node can rejoin only after a restart.
+    /// An operator removed this node, which now leaves the cluster. It can rejoin only after a restart.
     Expelled,
     /// This node has lost the majority: it is cut off, or too many nodes are down. Emitted once that has
     /// lasted for a probe period, and only if the node had a majority before. It never occurs in a cluster of

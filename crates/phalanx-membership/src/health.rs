@@ -48,8 +48,8 @@ impl LocalHealth {
     /// Records that a member refuted a suspicion that this node raised.
     pub(crate) fn record_refutation(&mut self) {
         self.score = (self.score + 1).min(MULTIPLIER_MAX - 1);
-        // The refutation shows that this node's messages get through. An isolated node waits for a direct
-        // reply instead, which also resets its other suspicions.
+        // The refutation shows that this node's messages get through, so reset the missed probes. An isolated
+        // node does not reset them yet: it waits for a direct reply, which also clears its other suspicions.
         if !self.is_isolated() {
             self.misses = 0;
         }

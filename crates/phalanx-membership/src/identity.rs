@@ -1,4 +1,5 @@
-//! A member's identity in gossip: one boot of a node, and the number of times that boot has rejoined.
+//! A member's identity in gossip: one boot (process run) of a node, and the number of times that this process
+//! has rejoined.
 //!
 //! The identity is part of every packet, so it holds only what a peer needs to contact the member. The rest
 //! is in the roster. A restart gives a node a new [`Generation`](phalanx_base::Generation). A member that was

@@ -8,8 +8,8 @@ use crate::event::MemberEvent;
 #[derive(Debug, Default)]
 pub(crate) struct MajorityWatch {
     holds: bool,
-    /// Whether this node has ever had a majority together with other nodes. A node that has just started is
-    /// not partitioned, but has yet to meet its peers.
+    /// Whether this node has ever had a majority together with other nodes. Until then, a missing majority is
+    /// not a partition: the node has just started, and has yet to meet its peers.
     had_majority: bool,
     /// When the majority was lost, until the loss is reported.
     lost_at: Option<Instant>,

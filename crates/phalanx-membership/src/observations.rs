@@ -22,7 +22,7 @@ use crate::wire::Member;
 struct Observation {
     view: MemberView,
     since: Instant,
-    /// Until when this entry is kept although a detector reset has dropped the member.
+    /// The time until which this entry is kept, after a detector reset has dropped the member.
     kept_until: Option<Instant>,
 }
 
@@ -41,7 +41,8 @@ pub(crate) struct Observations {
     /// Whether to compare even if the table is unchanged, because the roster changed or an entry is being
     /// kept after a reset.
     stale: bool,
-    /// When each roster node went missing, for those that count towards majorities and are not alive.
+    /// For each roster node that counts towards majorities but is not alive, the time at which it went
+    /// missing.
     missing_since: BTreeMap<NodeId, Instant>,
 }
 

@@ -14,8 +14,8 @@ use crate::random::Random;
 
 /// The maximum number of linked peers, the same as the maximum number of members.
 pub(crate) const PEERS_MAX: usize = MEMBERS_MAX;
-/// The number of peers that the node announces to when it must rejoin. One reply is enough, and each reply is
-/// a full packet.
+/// The number of peers that the node announces itself to when it must rejoin. It is small, because one reply
+/// is enough and each reply is a full packet.
 const ANNOUNCE_AGAIN_MAX: usize = 3;
 /// The minimum interval between two full-state replies to the same peer.
 const REPLY_PERIOD_MIN: Duration = Duration::from_secs(1);

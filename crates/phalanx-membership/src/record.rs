@@ -16,7 +16,8 @@ use serde::{Deserialize, Serialize};
 pub const ZONE_BYTES_MAX: usize = 64;
 /// The maximum size of an encoded roster record in bytes: enough for sixteen typical addresses.
 pub const RECORD_BYTES_MAX: usize = 2_048;
-/// The maximum record version. No correct node reaches it, and the sum of 256 versions does not overflow.
+/// The maximum record version. No correct node reaches it, yet it is low enough that the sum of 256 versions
+/// does not overflow.
 pub(crate) const RECORD_VERSION_MAX: u64 = 1 << 53;
 
 /// A node's lifecycle state: a [`RosterState`] with `Gone` split by cause. Later variants win a merge.
@@ -32,7 +33,7 @@ pub(crate) enum Standing {
     Cleaned,
     /// The node left gracefully.
     Left,
-    /// An operator removed the node. This boot cannot rejoin, but a later one can.
+    /// An operator removed the node. It can rejoin only after a restart.
     Removed,
 }
 

@@ -1,13 +1,14 @@
-//! Regression tests for the timer gate: a suspect that has refuted must not be notified that it is down. Each
-//! scenario runs with and without the gate, to show that it needs the gate.
+//! Regression tests for the timer gate, which filters stale suspicion timers: a suspect that has refuted must
+//! not be notified that it is down. Each scenario runs with and without the gate, to show that it needs the
+//! gate.
 
 use std::time::Duration;
 
 use crate::Config;
 use crate::common::{Cluster, Faults, id};
 
-/// Runs two nodes, and drops everything from `a` to `b` for a while, so that `a` suspects `b`. Returns the
-/// number of renewals.
+/// Runs two nodes, and drops everything from `a` to `b` for a while, so that `a` suspects `b`. Returns how
+/// often a node had to rejoin under a new gossip epoch.
 fn one_way_loss_between_two(gate: bool) -> u64 {
     let mut cluster = started(&["a", "b"], gate);
     let loss_until = cluster.elapsed() + Duration::from_millis(2_500);
@@ -16,7 +17,8 @@ fn one_way_loss_between_two(gate: bool) -> u64 {
     settle_and_count(&mut cluster)
 }
 
-/// Runs three nodes, and drops everything sent to `b` for a while. Returns the number of renewals.
+/// Runs three nodes, and drops everything sent to `b` for a while. Returns how often a node had to rejoin
+/// under a new gossip epoch.
 fn one_way_loss_among_three(gate: bool) -> u64 {
     let mut cluster = started(&["a", "b", "c"], gate);
     let loss_until = cluster.elapsed() + Duration::from_millis(3_500);
@@ -24,7 +26,8 @@ fn one_way_loss_among_three(gate: bool) -> u64 {
     settle_and_count(&mut cluster)
 }
 
-/// Runs three nodes for ten minutes with 20% datagram loss. Returns the number of renewals.
+/// Runs three nodes for ten minutes with 20% datagram loss. Returns how often a node had to rejoin under a
+/// new gossip epoch.
 fn lossy_among_three(gate: bool) -> u64 {
     let mut cluster = started(&["a", "b", "c"], gate);
     cluster.faults = Faults { loss_percent: 20, repeat_percent: 0, latency_ms_max: 5 };

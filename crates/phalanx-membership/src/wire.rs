@@ -12,7 +12,8 @@ use crate::identity::Identity;
 use crate::limits::MEMBERS_MAX;
 use crate::record::{Record, RecordError};
 
-/// The maximum size of a datagram in bytes. QUIC carries 1,162 bytes until it has discovered the path MTU.
+/// The maximum size of a datagram in bytes. It stays below the 1,162 bytes that QUIC can carry before it has
+/// discovered the path MTU.
 pub const DATAGRAM_BYTES_MAX: usize = 1_100;
 /// The size of the wire version that precedes foca's packet.
 pub(crate) const DATAGRAM_ENVELOPE_BYTES: usize = 1;

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use crate::Key;
 
-/// The maximum number of changed keys that wait to be polled. Beyond it, the reader gets
-/// [`MetadataEvent::Everything`] instead, which costs it no more to handle.
+/// The maximum number of changed keys that wait to be polled. Beyond it, the reader gets a single
+/// [`MetadataEvent::Everything`] instead, which costs no more to handle than that many changes.
 pub const CHANGES_MAX: usize = 4_096;
 
 /// A change in the values that readers see.

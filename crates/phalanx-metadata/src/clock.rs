@@ -3,16 +3,16 @@
 //!
 //! One node with a wrong clock could drag all others forward. Timestamps too far ahead of the local wall
 //! clock are therefore rejected, and those just below that limit are accepted without advancing the clock. A
-//! node's own writes under a wrong clock do not block it: it continues from them, and rewrites them with
-//! correct timestamps once its clock is right.
+//! node that has written with a wrong clock is not blocked: its next timestamps continue from the wrong ones,
+//! and it rewrites those records with correct timestamps once its clock is right.
 
 use phalanx_base::NodeId;
 
 use crate::record::Stamp;
 
 /// How far the timestamp of a [`Rule::LastWriter`](crate::Rule::LastWriter) record may be ahead of the
-/// receiver's wall clock, in milliseconds. No other node could overwrite a later record, so its log is
-/// rejected and reported until the writer has corrected it.
+/// receiver's wall clock, in milliseconds. No other node could overwrite a record that is further ahead, so
+/// the log that contains it is rejected and reported until the writer has corrected the timestamp.
 pub const STAMP_AHEAD_MS_MAX: u64 = 3_600_000;
 
 /// How far ahead of its wall clock a node may timestamp its own writes. This is ten minutes less than

@@ -71,7 +71,7 @@ pub enum Refused {
     UnknownOrigin {
         /// The sender of the message.
         from: NodeId,
-        /// The boot that wrote the log.
+        /// The node that wrote the log, with its generation.
         origin: Boot,
     },
     /// The sender pushed a delta of another node's log.
@@ -79,7 +79,7 @@ pub enum Refused {
     NotItsLog {
         /// The sender of the message.
         from: NodeId,
-        /// The boot whose log the pushed delta claims to belong to.
+        /// The node and generation whose log the pushed delta claims to belong to.
         origin: Boot,
     },
     /// A log has a [`Rule::Single`](crate::Rule::Single) record whose key belongs to another node.
@@ -88,7 +88,7 @@ pub enum Refused {
          relayed it is faulty or hostile"
     )]
     NotItsKey {
-        /// The boot that wrote the log.
+        /// The node that wrote the log, with its generation.
         origin: Boot,
         /// The key that belongs to another node.
         key: Key,
@@ -100,7 +100,7 @@ pub enum Refused {
          timestamps"
     )]
     FutureStamp {
-        /// The boot that wrote the log.
+        /// The node that wrote the log, with its generation.
         origin: Boot,
         /// How far the timestamp is in the future, in milliseconds.
         ahead_ms: u64,
@@ -111,7 +111,7 @@ pub enum Refused {
          unused keys"
     )]
     TooLarge {
-        /// The boot that wrote the log.
+        /// The node that wrote the log, with its generation.
         origin: Boot,
     },
     /// This node already holds [`LOGS_MAX`] logs.
@@ -120,7 +120,7 @@ pub enum Refused {
          or some keep restarting"
     )]
     TooManyLogs {
-        /// The boot that wrote the log.
+        /// The node that wrote the log, with its generation.
         origin: Boot,
     },
 }

@@ -1,4 +1,4 @@
-//! Tracks which logs to keep: those of the control nodes in the roster, in their current boots.
+//! Tracks which logs to keep: those of the control nodes in the roster, in their current generations.
 //!
 //! Claims about an origin in a message are never trusted. Only the roster and the authenticated links
 //! determine which nodes and generations exist. Otherwise, one false generation could make a log expire.
@@ -14,8 +14,7 @@ pub const NODES_MAX: usize = 512;
 /// How long the log of a removed node is kept. By then it has spread as far as it will, and its records have
 /// been taken over.
 pub const REMOVED_KEPT: Duration = Duration::from_secs(600);
-/// How long the logs of a node's previous boots are kept. By then its current boot has rewritten its own
-/// records.
+/// How long a restarted node's earlier logs are kept. By then the new process has rewritten its own records.
 pub const SUPERSEDED_KEPT: Duration = Duration::from_secs(60);
 
 /// The generation and removal state of one control node.
@@ -30,7 +29,7 @@ struct Member {
 /// The retention state of a log, which follows from the state of its origin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Retention {
-    /// The origin is the current boot of a node in the roster.
+    /// The origin is the current generation of a node in the roster.
     Present,
     /// The origin has restarted or was removed. The log's records are taken over, and it is dropped at
     /// `until`.

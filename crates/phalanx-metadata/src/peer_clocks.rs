@@ -1,9 +1,9 @@
 //! Compares this node's wall clock with those of the other control nodes.
 //!
-//! A wall clock may jump by hours and come back. The median of all clocks is then taken as correct: if most
-//! clocks agree it is one of them, and otherwise it is at least not the furthest off. This node uses the
-//! median until its own clock agrees again, so that its writes get correct timestamps. With only two clocks,
-//! the correct one cannot be determined.
+//! A wall clock may jump by hours and come back. The median of all clocks is then taken as correct. If most
+//! clocks agree, the median is one of them, and otherwise it is at least not the furthest off. This node uses
+//! the median until its own clock agrees again, so that its writes get correct timestamps. With only two
+//! clocks, the correct one cannot be determined.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -55,8 +55,9 @@ impl PeerClocks {
         i64::try_from(unix_ms).unwrap_or(i64::MAX).saturating_sub(elapsed.unwrap_or(i64::MAX))
     }
 
-    /// Records the end of a peer's tombstone coverage as a reading of its clock. A peer that has just started
-    /// repeats a fixed time instead, which is ignored unless it agrees with the local clock.
+    /// Records a reading of a peer's clock, taken from the end of the time range (`Coverage`) in its digest.
+    /// A peer that has just started repeats a fixed time there, which is ignored unless it agrees with the
+    /// local clock.
     pub(crate) fn record(&mut self, now: Instant, own_unix_ms: u64, from: &NodeId, reported_unix_ms: u64) {
         let (own, theirs) = (self.origin_ms(now, own_unix_ms), self.origin_ms(now, reported_unix_ms));
         let before = self.readings.get(from);

@@ -23,7 +23,7 @@ pub struct Stamp {
 }
 
 /// The rank of a record in a [`Rule::Greatest`] table, compared lexicographically. For a worker's location,
-/// it is the generation and the fence.
+/// it is the worker's generation, followed by the fencing token of its current owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct Order(pub u64, pub u64);
 

@@ -19,11 +19,11 @@ use crate::wire::{Coverage, WireRecord};
 /// How long tombstones are retained, in milliseconds.
 pub const REMOVAL_KEPT_MS: u64 = 3_600_000;
 /// The longest time that a starting node waits for its peers before it rewrites its share of the restored
-/// records, and again before it rewrites the rest. The wait ends early once it has synced with every live
-/// control node.
+/// records. It waits as long again before it rewrites the rest. The wait ends early once it has synced with
+/// every live control node.
 pub const LISTEN: Duration = Duration::from_secs(10);
-/// How long peers get to rewrite their shares when all have synced, and the retry interval for records that
-/// cannot be rewritten yet.
+/// How long peers get to rewrite their shares of the restored records, once this node has synced with all of
+/// them. Also the retry interval for records that cannot be rewritten yet.
 const SHARE_WAIT: Duration = Duration::from_secs(2);
 
 const SNAPSHOT_VERSION: u8 = 1;
@@ -86,13 +86,15 @@ pub(crate) enum Decision {
     },
 }
 
-/// The state of recovery: this node's tombstone coverage, the age of its snapshot, and whether that is still
-/// current.
+/// The state of recovery: the time range in which this node has seen all tombstones (its *coverage*), the age
+/// of its snapshot, and whether the snapshot is still current.
 #[derive(Debug)]
 pub(crate) struct Recovery {
-    /// When this boot began. Its wall time is derived from the current clock, which may have been set since.
+    /// When this process started. The wall time of the start is derived from the current clock, because the
+    /// clock may have been set since.
     begin: Instant,
-    /// The start of the tombstone coverage that this node has inherited from peers or earlier boots.
+    /// The start of the tombstone coverage that this node has inherited from peers or from before its
+    /// restart.
     inherited_unix_ms: u64,
     /// Until when peers that started together with this node may hold restored records that no node has
     /// rewritten.
@@ -148,8 +150,9 @@ impl Recovery {
         now < self.fresh_until
     }
 
-    /// Returns the time range in which this node has seen all tombstones. Shortly after its start it reports
-    /// the snapshot's range, or peers that start a little later would discard their own snapshots as stale.
+    /// Returns the time range in which this node has seen all tombstones. Shortly after its start, the node
+    /// reports the snapshot's range instead. Otherwise, peers that start a little later would discard their
+    /// own snapshots as stale.
     pub(crate) fn coverage(&self, now: Instant, unix_ms: u64) -> Coverage {
         let since_unix_ms = self.since_unix_ms(now, unix_ms);
         match self.snapshot_coverage {

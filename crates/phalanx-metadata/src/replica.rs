@@ -30,8 +30,8 @@ pub struct Entry<'a> {
     pub stamp: &'a Stamp,
     /// The value's rank in a [`Rule::Greatest`] table.
     pub order: Order,
-    /// The boot whose log holds the record. It differs from the writer if another node has taken the record
-    /// over. For a restored record that is in no log yet, it is the local boot.
+    /// The node and generation whose log holds the record. It differs from the writer if another node has
+    /// taken the record over. For a restored record that is in no log yet, it is the local node.
     pub origin: &'a Boot,
 }
 

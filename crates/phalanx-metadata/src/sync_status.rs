@@ -10,12 +10,12 @@ use phalanx_base::NodeId;
 
 use crate::recovery::LISTEN;
 
-/// The gap between two inputs at which the node assumes that it was suspended. Timeouts normally arrive every
-/// second, and other nodes take at least five seconds to declare an unreachable node dead.
+/// The gap between two inputs at which the node assumes that it was suspended. It lies between the normal gap
+/// of one second, and the five seconds that other nodes need at least to declare an unreachable node dead.
 pub(crate) const SUSPENSION_MIN: Duration = Duration::from_secs(4);
 
-/// How long a resumed node drains its queued messages before it syncs. A response from before the suspension
-/// must not count.
+/// How long a resumed node drains its queued messages before it syncs, so that a response from before the
+/// suspension does not count towards the new sync.
 const CATCH_UP: Duration = Duration::from_secs(1);
 
 /// The phase of this node's sync with its peers.

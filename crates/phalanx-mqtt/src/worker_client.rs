@@ -4,7 +4,8 @@
 /// The prefix of the client IDs that are reserved for workers.
 const ID_PREFIX: &str = "$workers/";
 
-/// The highest client number on a worker. Each client can make its control node buffer a few megabytes.
+/// The highest client number on a worker. It is limited because each client can make its control node buffer
+/// a few megabytes.
 const NUMBER_MAX: u32 = 255;
 
 /// Identifies one of a worker's MQTT clients. A worker has one for publishing and one per subscriber, so that

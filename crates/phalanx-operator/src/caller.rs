@@ -121,7 +121,8 @@ impl Caller {
             return Ok(());
         };
         match self.permissions().and_then(Permissions::classes) {
-            // Changing a job stops its current tasks, so the caller also needs the job's current class.
+            // Changing a job stops its current tasks, so the caller also needs permission to run the job's
+            // current class.
             Some(_) => class_of_job(control, name).await.map_or(Ok(()), |class| self.check_class(&class)),
             None => Ok(()),
         }

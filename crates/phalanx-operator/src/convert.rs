@@ -120,7 +120,7 @@ fn job_event(event: JobEvent) -> EventKind {
     }
 }
 
-/// Returns the name of a job status in events.
+/// Returns the keyword that represents a job status in events.
 fn job_status(status: JobStatus) -> &'static str {
     match status {
         JobStatus::Placing => "placing",

@@ -10,10 +10,11 @@ const LACKS: &str = " lacks the right ";
 const FOR_CLASS: &str = " for the class ";
 const REMEDY: &str = "; an operator who may admin can give it: `phalanx invite operator ";
 
-/// The command that every permission or certificate refusal suggests, and by which clients recognize one.
+/// The command that every refusal for a missing permission or certificate suggests. Clients recognize such a
+/// refusal by this text.
 const INVITATION: &str = "`phalanx invite operator ";
 
-/// An error that means that an operator lacks the permission for a request. Nothing was done.
+/// An operator lacks the permission for a request. Nothing was done.
 ///
 /// The error is transmitted as its message. Use [`of`](Self::of) to parse it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

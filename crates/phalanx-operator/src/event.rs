@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 /// A numbered cluster event, as a node reports it to operators.
 ///
-/// Numbers are consecutive within one boot of a node. An [`EventKind::Missed`] replaces events that the node
-/// no longer retains.
+/// Numbers are consecutive until the node restarts. An [`EventKind::Missed`] replaces events that the node no
+/// longer retains.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ToldEvent {
     /// The event's sequence number on the reporting node.
@@ -56,7 +56,8 @@ pub enum EventKind {
         node: NodeId,
         /// The worker's new status.
         status: NodeStatus,
-        /// The fence under which the reporting node hosts the worker, or `None` if it does not host it.
+        /// The fencing token that the worker issued to the reporting node as its host, or `None` if that node
+        /// does not host it.
         hosted: Option<Fence>,
     },
     /// A worker's labels changed.
@@ -92,8 +93,8 @@ pub enum EventKind {
         /// The number of events that the reader missed.
         count: u64,
     },
-    /// The reader resumed from an event number of another boot or node, so the events between that number and
-    /// the next event are unknown.
+    /// The reader resumed from an event number of another node, or from before a restart. The events between
+    /// that number and the next event are unknown.
     Gap {
         /// The event number that the reader tried to resume from.
         after: u64,

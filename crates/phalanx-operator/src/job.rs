@@ -41,7 +41,8 @@ fn count(number: usize) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
 }
 
-/// A request about one job that [`Request`](crate::Request) lacks. The order of the variants is the wire format.
+/// A request about one job, added in protocol version 2 because [`Request`](crate::Request) has no variant
+/// for it. The order of the variants is the wire format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum JobRequest {
     UpdateState,
@@ -49,8 +50,8 @@ pub(crate) enum JobRequest {
     Restart,
 }
 
-/// Returns the job's state according to its records alone. The request handler replaces it with one that
-/// accounts for a rolling update.
+/// Returns the job's state according to its records alone, ignoring any rolling update. The request handler
+/// later replaces this with a state that accounts for the update.
 fn status(job: &Known) -> String {
     let state =
         if job.is_being_removed { JobState::Removing } else { JobState::of(&job.spec, &job.instances, None) };

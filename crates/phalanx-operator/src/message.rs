@@ -148,7 +148,7 @@ impl Reply {
 ///
 /// The variant order is the wire format: only append variants, and never change an existing one. The variant
 /// names appear in the audit log. A node rejects a request that it does not know with
-/// [`FailureKind::NotUnderstood`] and closes the connection, so a fallback needs a new one.
+/// [`FailureKind::NotUnderstood`] and closes the connection, so a fallback request needs a new connection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum RequestV2 {
     /// Like [`Request::Calls`], but negotiates the wire version of the frames.
@@ -250,7 +250,7 @@ pub(crate) enum ReplyV2 {
     Topics(TopicReply),
     /// The reply to [`RequestV2::Mqtt`].
     Mqtt(MqttReply),
-    /// The reply to [`RequestV2::Certificates`].
+    /// The reply to [`RequestV2::Passports`].
     Passports(CertificateReply),
     /// The reply to [`RequestV2::Audit`].
     Audit(AuditPage),

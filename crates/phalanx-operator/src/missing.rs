@@ -14,11 +14,11 @@ pub struct MissingNode {
     /// The time when the worker went missing, in milliseconds since the Unix epoch by the clock of the
     /// control node that noticed.
     pub since_unix_ms: u64,
-    /// The generation of the worker's last known boot.
+    /// The worker's last known generation, which changes with each restart.
     pub generation: Generation,
     /// The control node that last hosted the worker.
     pub owner: NodeId,
-    /// The fence under which the worker was last hosted.
+    /// The fencing token that the worker issued to the control node that last hosted it.
     pub fence: Fence,
     /// The number of tasks that the worker was running, if known.
     pub tasks: Option<u32>,

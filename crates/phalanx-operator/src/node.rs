@@ -19,11 +19,11 @@ pub struct Nodes {
 pub struct Node {
     /// The worker's name.
     pub node: NodeId,
-    /// The generation of the worker's current boot.
+    /// The worker's current generation, which changes with each restart.
     pub generation: Generation,
     /// The control node that hosts the worker.
     pub owner: NodeId,
-    /// The fence under which the worker is hosted.
+    /// The fencing token that the worker issued to the control node that hosts it.
     pub fence: Fence,
     /// The worker's status.
     pub status: NodeStatus,

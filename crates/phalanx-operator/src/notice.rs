@@ -26,7 +26,8 @@ impl From<&Notice> for NodeNotice {
             Notice::SecretChanges { since_unix_ms, .. } => ("secret-changes", *since_unix_ms),
             Notice::SecretsUnread { since_unix_ms, .. } => ("secrets-unread", *since_unix_ms),
             Notice::Provisioning { since_unix_ms, .. } => ("provisioning", *since_unix_ms),
-            // `Notice` is non-exhaustive, but the library is always at the same version as this crate.
+            // This arm is never reached: `Notice` is non-exhaustive, but the library is always at the same
+            // version as this crate.
             _ => ("other", 0),
         };
         Self { kind: kind.to_owned(), since_unix_ms, text: notice.to_string() }

@@ -107,8 +107,8 @@ impl Server {
 pub(crate) struct Service {
     node: Operated,
     audit: AuditLog,
-    /// The token to cancel when an operator asks the node to leave, or `None` if operators may not ask for
-    /// that.
+    /// The token to cancel when an operator asks the node to leave, or `None` if operators are not allowed to
+    /// ask for that.
     leave: Option<CancellationToken>,
 }
 
@@ -236,7 +236,8 @@ impl Service {
     async fn handle(&self, request: Request) -> Response {
         match self.node.handle(request).await {
             Response::Leave if self.leave.is_none() => {
-                let text = "this node ends with its program, which does not let operators end it";
+                let text = "cannot make this node leave: its application does not let operators stop it; stop \
+                     the application instead";
                 Response::Replies(vec![Reply::failed(FailureKind::Refused, text)])
             }
             response => response,

@@ -117,9 +117,9 @@ pub enum Liveness {
 /// The lifecycle state of a control node in the roster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MemberState {
-    /// The control node is joining, and owns no partitions yet.
+    /// The control node is joining, and owns no ring partitions yet.
     Joining,
-    /// The control node owns its share of the partitions.
+    /// The control node owns its share of the ring partitions, which determine the workers that it hosts.
     Active,
     /// The control node is handing over its workers.
     Draining,

@@ -15,8 +15,8 @@ use crate::message::{ReplyV2, RequestV2};
 use crate::topics::{ToldMessage, TopicReply, TopicRequest};
 use crate::{FailureKind, Operated, Reply};
 
-/// The maximum number of filters in one subscription. The node buffers up to 16 MiB of unread messages for
-/// each.
+/// The maximum number of filters in one subscription. It is limited because the node buffers up to 16 MiB of
+/// unread messages for each filter.
 const FILTERS_MAX: usize = 16;
 
 /// An operator's subscription to the topics that match a list of filters.

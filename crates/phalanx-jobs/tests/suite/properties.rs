@@ -31,7 +31,7 @@ enum Action {
     /// Sets the acting owner in the view of one control node, or of both if `None`. The flag marks the other
     /// node as down.
     View(Option<usize>, usize, bool),
-    /// A task emits events of the given length and count.
+    /// Makes a task emit events of the given length and count.
     Emit(Index, usize, usize),
     End(Index),
     Handle(usize),
@@ -67,7 +67,7 @@ fn call_kind() -> impl Strategy<Value = CallKind> {
     ]
 }
 
-/// Generates actions that are not faults, under which no event may be handled twice.
+/// Generates only actions that are not faults. Without faults, no event must be handled twice.
 fn fault_free_action() -> impl Strategy<Value = Action> {
     prop_oneof![
         16 => (any::<Index>(), 1usize..4).prop_map(|(at, count)| Action::Deliver(at, count)),

@@ -101,7 +101,8 @@ fn token_from_another_claimant_is_refused() {
 fn token_of_an_earlier_boot_is_refused() {
     let (mut world, _, token) = offered();
     world.restart_worker();
-    // Give the new boot an owner under the same fence as in the token.
+    // Give the restarted worker an owner with the same fence (ownership number) as in the token. The token
+    // must still be refused.
     world.set_view("b", |view| view.acting = Some("a"));
     world.set_view("a", |view| (view.acting, view.leaving) = (Some("a"), false));
     world.peer_messages.clear();

@@ -134,7 +134,7 @@ fn request_keeps_its_trace_until_it_is_answered() {
 fn events_carry_their_own_trace_or_that_of_their_task() {
     let mut pair = Pair::with_wire_version(5);
     let (traced, plain) = (pair.start(Some(trace(1))), pair.start(None));
-    // The task's start has its own span.
+    // Give the task its own span. Its events that have no span of their own inherit that one.
     pair.worker.set_trace(&traced.0, trace(2));
     pair.worker.handle_emit(&traced, Bytes::new());
     pair.worker.handle_traced_emit(&traced, Bytes::new(), trace(3));

@@ -102,9 +102,9 @@ impl MembershipHandle {
         self.commands.send(Command::MoveTo(addresses)).await.map_err(|_| Stopped)
     }
 
-    /// Removes another control node permanently. It no longer counts towards majorities, and leaves the
-    /// cluster if it is running. Its current boot cannot rejoin, but a restarted one can. Returns once the
-    /// removal is in the local roster, before it has spread.
+    /// Removes another control node permanently. That node no longer counts towards majorities, and leaves
+    /// the cluster if it is running. It can rejoin only after a restart. Returns once the removal is in the
+    /// local roster, before it has spread.
     ///
     /// If the future is dropped, the node may still be removed.
     ///

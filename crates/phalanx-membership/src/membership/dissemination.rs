@@ -16,8 +16,8 @@ use crate::sync::{Exchange, SyncMessage};
 use crate::view::Liveness;
 use crate::wire::Member;
 
-/// How long a down member is still included in exchanges, further capped at half of `forget_down_after`.
-/// Otherwise, nodes that forget the member at different times would keep reminding each other of it.
+/// How long a down member is still included in exchanges, but at most half of `forget_down_after`. Without
+/// this limit, nodes that forget the member at different times would keep reminding each other of it.
 const SEND_DOWN_MAX: Duration = Duration::from_secs(3_600);
 
 impl Membership {
@@ -46,9 +46,9 @@ impl Membership {
         }
     }
 
-    /// Gossips the local record, and also sends it directly to each peer. Among 64 nodes, one gossip update
-    /// in fifty misses a node, and anti-entropy takes ten seconds or more to repair that. The record rarely
-    /// changes.
+    /// Gossips the local record, and also sends it directly to each peer. Gossip alone is not enough: among
+    /// 64 nodes, one update in fifty misses a node, and anti-entropy takes ten seconds or more to repair
+    /// that. The direct messages cost little, because the record rarely changes.
     pub(super) fn spread_own(&mut self, now: Instant) {
         let own = self.roster.own().clone();
         self.detector.broadcast(now, &own);

@@ -216,9 +216,10 @@ impl Membership {
         self.after_input(now);
     }
 
-    /// Handles the loss of the link to `node`, and stops announcing to it. Without evidence, the failure
-    /// detector decides whether the node is down. With evidence, the linked boot becomes suspect at once, and
-    /// is declared down after [`Config::suspicion_with_evidence`] unless it refutes or a new link comes up.
+    /// Handles the loss of the link to `node`, and stops announcing to it. If `loss` is evidence that the
+    /// peer's process has exited, the peer becomes suspect at once. It is then declared down after
+    /// [`Config::suspicion_with_evidence`], unless it refutes the suspicion or a new link comes up. After any
+    /// other loss, the failure detector decides whether the node is down.
     pub fn handle_peer_unreachable(&mut self, now: Instant, node: &NodeId, loss: LinkLoss) {
         let peer = self.peers.remove(node);
         if self.phase != Phase::Present {
@@ -419,7 +420,7 @@ pub struct Counters {
     /// The number of roster records about this node that it did not write and had to refute.
     pub refutations: u64,
     /// The number of failure detector resets, after isolation or on meeting the larger side of a partition.
-    /// Each causes a renewal.
+    /// Each is also counted in `renewals`.
     pub resets: u64,
     /// The number of times that timers fired far too late, because the process or the machine was suspended
     /// or overloaded.
@@ -539,9 +540,9 @@ impl Membership {
 
 // Lets a node rejoin after a network partition or a suspension without disturbing the other members.
 impl Membership {
-    /// Detects that the node was suspended or starved of CPU time. All its timers are then overdue, and it
-    /// would suspect members whose acks are waiting unread. It continues as if no time had passed instead,
-    /// restarts the suspicion timeouts, and starts an exchange at once.
+    /// Detects that the node was suspended or starved of CPU time. All its timers are then overdue, so it
+    /// would suspect members whose acks are waiting unread. To prevent that, the node continues as if no time
+    /// had passed, restarts the suspicion timeouts, and starts an anti-entropy exchange at once.
     fn detect_suspension(&mut self, now: Instant) {
         let Some(due) = self.poll_timeout() else { return };
         let paused = now.saturating_duration_since(due);
@@ -560,10 +561,10 @@ impl Membership {
     /// Resets the detector, if needed, before a message from `sender` is handled. `answered` is whether the
     /// message shows that the sender also receives from this node.
     ///
-    /// When a network partition heals, each side has the other marked as down. Every member would have to
-    /// rejoin under a new gossip epoch, repeatedly, while old down declarations circulate. The smaller side
-    /// therefore forgets its declarations before it can spread them, and rejoins a larger side that does not
-    /// have to change.
+    /// When a network partition heals, each side has the other marked as down. Without a reset, every member
+    /// would have to rejoin under a new gossip epoch, repeatedly, while old down declarations circulate. The
+    /// smaller side therefore forgets its declarations before it can spread them, and rejoins the larger
+    /// side, which stays unchanged.
     fn handle_contact(&mut self, now: Instant, sender: &Identity, answered: bool) {
         let across = self.detector.is_down(sender) && self.is_smaller_side();
         let isolated = answered && self.is_isolated() && self.detector.has_suspect_or_down();
@@ -632,9 +633,9 @@ pub enum RemoveError {
 }
 
 impl Membership {
-    /// Removes another node permanently. It no longer counts towards majorities, and
-    /// [leaves](crate::MemberEvent::Expelled) if it is running. Its current boot cannot rejoin, but a
-    /// restarted one can. Removing it again has no effect.
+    /// Removes another node permanently. That node no longer counts towards majorities, and
+    /// [leaves](crate::MemberEvent::Expelled) if it is running. It can rejoin only after a restart. Removing
+    /// it again has no effect.
     ///
     /// # Errors
     /// Returns [`RemoveError`], and changes nothing, if the node is unknown or local, or if this node is
@@ -654,7 +655,7 @@ impl Membership {
         }
         if let Some(record) = self.roster.write_tombstone(node, Standing::Removed).cloned() {
             self.roster_changed = true;
-            // This includes the removed node, while it still has a link.
+            // The recipients include the removed node, as long as it still has a link.
             self.send_to_peers(record.clone());
             self.spread(now, record.clone());
             self.detector.handle_left(now, node, record.generation());

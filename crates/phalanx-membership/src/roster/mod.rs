@@ -151,8 +151,8 @@ impl Roster {
         2 * seen > voter_count || voter_count == 2
     }
 
-    /// Returns whether this node and the `alive` ones are the side that resets when a partition heals: fewer
-    /// than half of the voters, or exactly half without the lowest node ID.
+    /// Returns whether this node and the `alive` ones are the side that resets when a partition heals. That
+    /// side has fewer than half of the voters, or it has exactly half and lacks the lowest node ID.
     pub(crate) fn is_smaller_side(&self, mut alive: impl FnMut(&NodeId) -> bool) -> bool {
         let voter_count = self.voter_count();
         let seen = 1 + self.voters().filter(|node| alive(node)).count();
@@ -193,9 +193,10 @@ impl Roster {
         self.own.version = version.saturating_add(1).min(RECORD_VERSION_MAX);
     }
 
-    /// Frees a slot in a full roster for a node that is not gone, by dropping one that is. Nodes that left
-    /// are dropped first, then tombstones, then evicted nodes, each oldest boot first. Without this, a
-    /// cluster whose nodes take a new name at each start would eventually admit no more.
+    /// Makes space in a full roster for a node that is not gone, by dropping the record of a node that is
+    /// gone. Nodes that left are dropped first, then tombstones, then evicted nodes, and within each group
+    /// the oldest generation first. Without this, a cluster whose nodes take a new name at each start would
+    /// eventually admit no more.
     fn free_slot_for(&mut self, record: &Record) -> bool {
         if record.standing.is_gone() {
             return false;

@@ -19,9 +19,10 @@ const LOSS_PERCENT: u64 = 5;
 
 /// The maximum number of false down declarations in a day. Each counts once, however many nodes report it.
 const FALSE_DOWNS_MAX: usize = 1;
-/// The time within which all survivors must detect a crash without link evidence.
+/// The time within which all survivors must detect a crash by probes alone.
 const DETECTION_MAX: Duration = Duration::from_secs(11);
-/// The time within which all survivors must detect a crash with link evidence.
+/// The time within which all survivors must detect a crash if their lost links show that the process has
+/// exited.
 const DETECTION_WITH_EVIDENCE_MAX: Duration = Duration::from_secs(3);
 /// The time within which all views must converge after a partition into halves heals.
 const HALVES_HEALED_MAX: Duration = Duration::from_secs(20);
@@ -121,7 +122,7 @@ fn check_kills(nodes: usize, kills: usize, loss_percent: u64, loss: LinkLoss, se
 }
 
 /// Partitions and heals the network, and checks that the views converge in time and stay converged. Returns
-/// each side's number of renewals.
+/// how often the nodes of each side rejoined under a new gossip epoch.
 fn check_healing(
     sides: [&[String]; 2],
     apart: Duration,

@@ -53,7 +53,7 @@ fn removed_node_leaves_and_rejoins_only_as_a_new_boot() {
         "removing the node again must succeed"
     );
 
-    // The same boot returns, unaware of its removal.
+    // The removed node returns with its old generation, unaware of its removal.
     cluster.start_stored("d", 1, snapshot);
     cluster.link("b", "d");
     cluster

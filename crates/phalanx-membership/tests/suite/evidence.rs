@@ -1,5 +1,5 @@
-//! A lost link alone does not affect a member. With evidence, it raises a suspicion that the member can
-//! refute.
+//! A lost link alone does not affect a member. If the loss is evidence that the member's process has exited,
+//! it raises a suspicion that the member can refute.
 
 use std::time::Duration;
 
@@ -81,7 +81,7 @@ fn new_link_refutes_a_suspicion() {
 fn link_loss_without_evidence_or_for_an_old_boot_raises_no_suspicion() {
     let (mut cluster, _) = formed(4, 5);
     cluster.lose_link("n00", "n01", LinkLoss::Unknown);
-    // The link is to a boot that has already been replaced.
+    // The link is to a process that has already been replaced by a restart.
     cluster.kill("n02");
     cluster.start("n02", 2);
     cluster.link("n01", "n02");

@@ -209,8 +209,8 @@ fn poor_local_health_extends_the_suspicion_timeout() {
     assert_eq!(downs(&cluster, "b", begun), 0);
 }
 
-/// The node receives from all others, including that they have declared it down, but none of its own messages
-/// arrive.
+/// The node receives all messages, including those that declare it down, but none of its own arrive. It must
+/// lose its majority, and later rejoin cleanly.
 #[test]
 fn node_that_cannot_send_loses_its_majority_and_rejoins_cleanly() {
     for (seed, count) in (0..4).flat_map(|seed| [3, 4, 5, 8].map(|count| (seed, count))) {

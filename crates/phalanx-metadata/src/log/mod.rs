@@ -1,4 +1,5 @@
-//! The log of one origin: a version number for each write, and the latest record of each key.
+//! The log of one origin (a control node in one generation): a version number for each write, and the latest
+//! record of each key.
 //!
 //! All replicas at the same version of a log hold the same records. Tombstones are discarded up to the
 //! *watermark*, which the origin raises. A replica that is behind the watermark may have missed a tombstone,
@@ -19,8 +20,8 @@ use crate::wire::{Delta, WireRecord};
 pub(crate) struct Log {
     /// The version up to which the log has been received without gaps.
     known: u64,
-    /// During a resync, the lowest head among the senders of its deltas. All those deltas reflect the
-    /// deletions up to this version. Otherwise it is at most `known`.
+    /// During a resync, the lowest `head` version of the deltas received so far. All those deltas reflect the
+    /// deletions up to this version. Outside a resync, this is at most `known`.
     base: u64,
     watermark: u64,
     records: BTreeMap<Key, (u64, Record)>,

@@ -94,8 +94,9 @@ impl Metadata {
         }
     }
 
-    /// Returns whether the live control nodes are a majority, and this node has synced with each and has its
-    /// tombstone coverage.
+    /// Returns whether the live control nodes are a majority, and this node has synced with each of them.
+    /// Each must also have reported its tombstone coverage: the time range in which it has seen all
+    /// tombstones.
     pub(super) fn has_synced_all(&self) -> bool {
         let live = self.origins.live();
         let mut others = live.iter().filter(|node| **node != self.boot.node);
@@ -148,8 +149,8 @@ impl Metadata {
         let coverage = self.recovery.coverage(self.now, self.wall_unix_ms);
         let mut declined = self.peers.declined(self.now);
         if self.replica.has_unconfirmed() {
-            // A node never pulls its own log, so declining it signals that restored records are still being
-            // held back.
+            // List the local log as declined, to signal that this node still holds back restored records. The
+            // entry has no other meaning, because a node never pulls its own log.
             declined.truncate(LOGS_MAX - 1);
             declined.push(self.boot.clone());
         }
@@ -180,8 +181,8 @@ impl Metadata {
     fn handle_digest(&mut self, from: &NodeId, digest: Digest) {
         self.recovery.record_peer_coverage(from, digest.coverage);
         self.clocks.record(self.now, self.wall_unix_ms, from, digest.coverage.until_unix_ms);
-        // The peer's reading may have revealed which clock is right. With the earlier time, valid timestamps
-        // would seem to be in the future.
+        // The peer's clock reading may have revealed which clock is right, so update the effective time. With
+        // the earlier time, valid timestamps would seem to be in the future.
         self.tick(self.now, self.wall_unix_ms);
         let own = digest.positions.iter().find(|position| position.origin == self.boot);
         if let Some(own) = own

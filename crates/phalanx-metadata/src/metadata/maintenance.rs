@@ -24,8 +24,8 @@ pub(super) const COMPACT_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a log is orphaned before its records are taken over. This lets the origin's last writes spread
 /// from the peers that received them.
 const TAKE_OVER_AFTER: Duration = Duration::from_secs(5);
-/// How long a record must have lost before it is vacated. By then the winner has reached every node, so no
-/// node is left with neither.
+/// How long a local record must have lost to another log's before it is replaced by a vacant one. By then the
+/// winner has reached every node, so no node is left with neither record.
 const VACATE_AFTER: Duration = Duration::from_secs(600);
 
 impl Metadata {
@@ -46,9 +46,10 @@ impl Metadata {
         self.peers.retain_refused(|origin| self.origins.retention(self.now, origin) == Retention::Present);
     }
 
-    /// Copies the winning last-writer-wins records that no current node's log has from an orphaned log into
-    /// the local one, with their original timestamps. Normally it copies only this node's share. With
-    /// `is_expiring` it copies all of them, because other nodes may never have received this log.
+    /// Copies records from an orphaned log into the local one, with their original timestamps. Only winning
+    /// last-writer-wins records that no current node's log has are copied, and normally only this node's
+    /// share of them. With `is_expiring`, all of them are copied, because other nodes may never have received
+    /// this log.
     fn take_over(&mut self, origin: &Boot, is_expiring: bool) {
         let Some(log) = self.replica.logs().get(origin) else { return };
         let mut taken = Vec::new();
@@ -174,7 +175,7 @@ impl Metadata {
         if !self.is_ahead(self.latest_unix_ms) || !self.is_time_confirmed() || planted!("own-clock-only") {
             return;
         }
-        // For records from an earlier boot, the skew is at least the distance of the latest timestamp from
+        // For records from before a restart, the skew is at least the distance of the latest timestamp from
         // now.
         let set_back_ms = self.origin_ms_max.abs_diff(self.origin_ms).max(self.latest_unix_ms - self.unix_ms);
         let is_last_writer = |key: &Key| self.replica.rule(key.table()) == Some(Rule::LastWriter);

@@ -121,12 +121,13 @@ pub struct Metadata {
     peers: Peers,
     recovery: Recovery,
     sync_status: SyncStatus,
-    /// Whether the node last had restored records that no log has, and whether peers must be notified that it
-    /// no longer does.
+    /// Whether the node had restored records that no log has, at the last check. When that ends,
+    /// `is_announce_due` is set so that peers are notified.
     had_unconfirmed: bool,
     is_announce_due: bool,
     random: Random,
-    /// The local log's records that lose to another log's, each with the time since when.
+    /// The keys for which the local log's record loses to another log's, each with the time at which it began
+    /// to lose.
     losing: BTreeMap<Key, Instant>,
     /// The version up to which the local log is pushed to all peers.
     push_target: u64,
@@ -142,8 +143,8 @@ pub struct Metadata {
     wall_unix_ms: u64,
     /// An upper bound on the timestamps of the local log's last-writer-wins records, which peers may reject.
     latest_unix_ms: u64,
-    /// The effective wall time extrapolated back to this node's start, and the highest value that this has
-    /// had.
+    /// The effective wall time, extrapolated back to this node's start. `origin_ms_max` is the highest value
+    /// that it has had.
     origin_ms: i64,
     origin_ms_max: i64,
     deltas_refused: u64,
@@ -151,7 +152,7 @@ pub struct Metadata {
 }
 
 impl Metadata {
-    /// Creates an empty replica for a boot that starts now. All randomness comes from `seed`.
+    /// Creates an empty replica for a node that starts now. All randomness comes from `seed`.
     #[must_use]
     pub fn new(boot: Boot, config: MetadataConfig, now: Instant, unix_ms: u64, seed: u64) -> Self {
         let mut random = Random::new(seed);
@@ -209,18 +210,18 @@ impl Metadata {
         self.table(table).map(|entry| (entry.key, entry.value)).collect()
     }
 
-    /// Returns whether this node is in sync with its peers. It must have [finished syncing](Self::has_asked),
-    /// and must not have been rejecting a peer's log for clock skew ever since its start. Until then, reads
-    /// return restored records, which may be stale.
+    /// Returns whether this node is in sync with its peers. That requires that it has [finished
+    /// syncing](Self::has_asked), and that it has not been rejecting a peer's log for clock skew ever since
+    /// its start. Until the node is in sync, reads return restored records, which may be stale.
     #[must_use]
     pub fn is_whole(&self) -> bool {
         self.has_asked() && (self.sync_status.has_synced() || !self.is_rejecting_log(true))
     }
 
-    /// Returns whether this node has stopped waiting to sync: it has synced with all live control nodes and
-    /// they are a majority, or there is no majority, or it has waited for [`LISTEN`](crate::LISTEN). It syncs
-    /// again when it regains a majority, and after a suspension, which it detects as four seconds without
-    /// input.
+    /// Returns whether this node has stopped waiting to sync. The wait ends when the node has synced with all
+    /// live control nodes and they are a majority, when there is no majority, or after
+    /// [`LISTEN`](crate::LISTEN). The node syncs again when it regains a majority, and after a suspension,
+    /// which it detects as four seconds without input.
     #[must_use]
     pub fn has_asked(&self) -> bool {
         self.sync_status.is_settled()

@@ -79,12 +79,12 @@ pub(crate) struct Digest {
 /// A node's position in one log: an entry of its version vector.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Position {
-    /// The boot that wrote the log.
+    /// The node that wrote the log, with its generation.
     pub origin: Boot,
     /// The version up to which the node has all surviving records.
     pub known: u64,
-    /// During a resync, how many versions beyond `known` the deltas received so far are accurate for.
-    /// Otherwise 0.
+    /// During a resync, the number of versions beyond `known` for which the deltas received so far are
+    /// accurate. Otherwise 0.
     pub ahead: u64,
 }
 

@@ -107,7 +107,8 @@ fn clock_that_jumps_back_while_links_come_up_reverts_no_write() {
     assert!(all_see(&cluster, &key, "after"), "{}", cluster.describe());
 }
 
-/// All clocks jump together, as when they follow a faulty time server, and are then set back one by one.
+/// All clocks jump together, as when they follow a faulty time server, and are then set back one by one. The
+/// cluster must recover.
 #[test]
 fn cluster_recovers_after_all_clocks_were_hours_ahead() {
     let (mut cluster, key) = (cluster(3), key("jobs", "1"));
@@ -128,7 +129,8 @@ fn cluster_recovers_after_all_clocks_were_hours_ahead() {
     assert!(all_see(&cluster, &key, "after"));
 }
 
-/// A node starts with a wrong clock, and then restarts from the snapshot that it wrote with that clock.
+/// A node starts with a wrong clock, and then restarts with a correct one, from the snapshot that it wrote
+/// meanwhile. No write is lost, and other nodes can still overwrite its records.
 #[test]
 fn wrong_clock_at_startup_does_not_affect_the_next_boot() {
     for ahead_ms in [5 * HOUR_MS, -5 * HOUR_MS, -400_000 * HOUR_MS] {
@@ -157,7 +159,8 @@ fn wrong_clock_at_startup_does_not_affect_the_next_boot() {
     }
 }
 
-/// All three clocks differ, and the correct one is the median.
+/// All three clocks differ, and the correct one is the median. A node with a wrong clock must still get in
+/// sync.
 #[test]
 fn node_with_a_wrong_clock_gets_in_sync_with_its_peers() {
     for restores in [false, true] {
@@ -184,7 +187,8 @@ fn node_with_a_wrong_clock_gets_in_sync_with_its_peers() {
     }
 }
 
-/// With two clocks, the correct one cannot be determined.
+/// With two clocks, the correct one cannot be determined, so the node stays out of sync until the wrong clock
+/// is set.
 #[test]
 fn node_that_rejects_its_only_peer_for_skew_is_not_in_sync_until_the_clock_is_set() {
     let (mut cluster, key) = (cluster(2), key("jobs", "1"));

@@ -110,7 +110,8 @@ struct Link {
     /// Complete chunks to send before the contents of `out`.
     chunks: VecDeque<Bytes>,
     out: BytesMut,
-    /// The server's Receive Maximum. `packet_bytes_max` is its Maximum Packet Size.
+    /// The server's Receive Maximum: how many unacknowledged QoS 1 and 2 messages it accepts.
+    /// `packet_bytes_max` is its Maximum Packet Size.
     window: usize,
     packet_bytes_max: usize,
     last_sent_at: Instant,

@@ -184,8 +184,8 @@ impl Clients {
 
     /// Generates an unused client ID that cannot be guessed from other IDs.
     fn new_id(&mut self, identity: &Identity) -> String {
-        // Add the user name as a prefix, because a client that authenticated only as a user can reconnect
-        // only with such an ID.
+        // Add the user name as a prefix. A client that authenticated only as a user can reconnect only with
+        // an ID that has this prefix.
         let owner = identity.user.as_ref().filter(|_| !identity.is_open);
         let prefix = owner.map_or_else(|| "auto-".to_owned(), |user| format!("{user}:"));
         loop {

@@ -39,7 +39,7 @@ pub(super) struct PendingSubAck {
 /// A QoS 2 message from the client whose packet ID has not been released with PUBREL yet.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Received {
-    /// The receipt that the PUBREC waits for, until other nodes have the message.
+    /// Set while the PUBREC waits for the receipt that confirms that other nodes have the message.
     pub(super) waiting: Option<Receipt>,
     /// The connection on which the message last arrived. While `waiting` is set, that connection has one
     /// PUBREC pending.
@@ -78,7 +78,8 @@ pub(super) struct Connection {
     /// packets.
     pub(super) acks: Replies<(AckKind, u16, Reason)>,
     pub(super) subacks: Replies<PendingSubAck>,
-    /// The number of SUBSCRIBE packets that the backup node has mirrored. Later SUBACKs wait for it.
+    /// The number of SUBSCRIBE packets that the backup node has mirrored. The SUBACKs of later ones wait
+    /// until it has mirrored those too.
     pub(super) mirrored_subscribes: u64,
     /// The total number of filters in the pending SUBACKs.
     pub(super) pending_filters: usize,
@@ -112,7 +113,8 @@ pub(super) struct Client {
     /// Set for a short time after a SUBSCRIBE, while retained messages from other nodes may still arrive.
     pub(super) seen_retained: Option<Box<SeenRetained>>,
     pub(super) subscriptions: usize,
-    /// One filter for each new shape that this client has introduced, to enforce its quota.
+    /// One filter for each new shape (set of `+` positions) that this client has introduced, to enforce its
+    /// quota of shapes.
     pub(super) shapes: Vec<Filter>,
     pub(super) mailbox: Mailbox,
     pub(super) window: Window,

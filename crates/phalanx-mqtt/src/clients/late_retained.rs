@@ -12,8 +12,8 @@ use super::Clients;
 /// How long after a SUBSCRIBE a client is still sent retained messages that arrive late from other nodes.
 const LATE_MAX: Duration = Duration::from_secs(5);
 
-/// The maximum number of topics tracked per client. On further topics, a message may be delivered twice: live
-/// and as retained.
+/// The maximum number of topics tracked per client. A message on any further topic might be delivered twice:
+/// live and as retained.
 const SEEN_MAX: usize = 1_000;
 
 /// Tracks which retained messages a client has received since its recent SUBSCRIBE.

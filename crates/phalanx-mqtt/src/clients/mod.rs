@@ -81,13 +81,14 @@ pub struct Clients {
     registry: Registry,
     /// The clients that have output to send.
     ready: VecDeque<SubscriberId>,
-    /// The clients whose search for retained messages is paused, until this node has synced them or other
-    /// work has run.
+    /// The clients whose search for retained messages is paused. They wait until this node has synced the
+    /// retained messages, or until other work has run.
     retained_waiters: VecDeque<SubscriberId>,
     /// The number of retained topics that may still be examined before yielding to other work.
     scan_budget: usize,
     resume_scan_at: Option<Instant>,
-    /// The time until which some recent subscriber accepts late retained messages.
+    /// The latest time until which any recent subscriber accepts retained messages that arrive late from
+    /// other nodes.
     late_retained_until: Option<Instant>,
     closing: VecDeque<Output>,
     timers: BTreeSet<(Instant, SubscriberId)>,
@@ -270,7 +271,8 @@ impl Clients {
         self.others.pop_front()
     }
 
-    /// Handles a receipt that the exchange has settled, and releases the acknowledgements that waited for it.
+    /// Handles a settled receipt, which confirms that other nodes have a message or subscription. Releases
+    /// the acknowledgements that waited for it.
     pub fn settled(&mut self, _now: Now, receipt: Receipt) {
         self.handle_routes_announced(receipt);
         while let Some(waiter) = self.waiting.take(receipt) {

@@ -85,8 +85,8 @@ pub(super) struct Waiter {
 pub(super) struct Waiters {
     waiters: BTreeMap<(Receipt, u64), Waiter>,
     deadlines: VecDeque<(Instant, (Receipt, u64))>,
-    /// The waiters past their deadline. They get a grace period, because this node may just not have
-    /// processed their receipts yet.
+    /// The waiters that are past their deadline. They get a grace period, because their receipts might have
+    /// arrived without this node having processed them yet.
     grace_deadlines: VecDeque<(Instant, (Receipt, u64))>,
     count: u64,
 }

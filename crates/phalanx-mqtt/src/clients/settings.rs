@@ -16,8 +16,8 @@ pub(super) const FILTERS_WAITING_MAX: usize = 10_000;
 /// microseconds.
 pub(super) const SCAN_BUDGET: usize = 1_000;
 
-/// The grace period after a client's deadline. If the machine was paused, packets that the client sent in
-/// time may still be unread.
+/// The grace period after a client's deadline. It is needed because, after the machine was paused, packets
+/// that the client sent in time can still be unread.
 pub(super) const TIMEOUT_GRACE: Duration = Duration::from_millis(500);
 
 /// The maximum number of Topic Aliases per connection, in each direction.

@@ -29,7 +29,8 @@ pub(super) struct Shutdown {
     queue: VecDeque<SubscriberId>,
     batch_size: usize,
     next_at: Instant,
-    /// The number of sessions that remained at the last progress, which was at `progress_at`.
+    /// The number of sessions that remained when the shutdown last made progress. `progress_at` is the time
+    /// of that progress.
     remaining: usize,
     progress_at: Instant,
     is_stuck: bool,

@@ -121,7 +121,7 @@ impl Client {
             return Err(Reason::QUOTA_EXCEEDED);
         }
         if exchange.is_new_shape(&filter) {
-            // Shapes that are no longer in use do not count against the quota.
+            // Filter shapes (sets of `+` positions) that are no longer in use do not count against the quota.
             self.shapes.retain(|introduced| !exchange.is_new_shape(introduced));
             if self.shapes.len() >= settings.shapes_max {
                 return Err(Reason::QUOTA_EXCEEDED);

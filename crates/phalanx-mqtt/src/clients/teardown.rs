@@ -127,8 +127,8 @@ impl Clients {
         self.closing.push_back(Output::Close(connection, final_bytes.unwrap_or_default()));
     }
 
-    /// Detaches a client from its connection. Returns the unsent control packets, or `None` in the middle of
-    /// a PUBLISH, where the client would read them as payload.
+    /// Detaches a client from its connection, and returns the unsent control packets. Returns `None` if a
+    /// PUBLISH is only partly written, because the client would read the packets as its payload.
     pub(super) fn detach(
         &mut self,
         now: Now,

@@ -8,11 +8,11 @@ use super::properties::{self, MessageProperties, once, pair, topic};
 use super::reader::Reader;
 use super::{Connect, Reason, Version, Will};
 
-/// The maximum length of a client ID in bytes. The ID must fit into topic names.
+/// The maximum length of a client ID in bytes. It is limited because the ID must fit into topic names.
 const CLIENT_ID_BYTES_MAX: usize = 512;
 
-/// Reads the protocol name and level of a CONNECT, which may be truncated after them. For an unsupported
-/// version, the inner error is the version in which to encode the refusal.
+/// Reads the protocol name and level of a CONNECT. The rest of the packet need not have arrived. If the
+/// version is unsupported, the inner error holds the version in which to encode the refusal.
 pub(super) fn version(reader: &mut Reader<'_>) -> Parsed<Result<Version, Version>> {
     let (name, level) = (reader.binary()?, reader.u8()?);
     match (name, level) {

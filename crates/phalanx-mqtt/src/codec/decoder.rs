@@ -18,7 +18,8 @@ pub const OTHER_BYTES_MAX: usize = 256 << 10;
 /// The maximum size in bytes of a PUBLISH packet, and thus of any packet.
 pub const PACKET_BYTES_MAX: usize = MESSAGE_BYTES_MAX;
 
-/// The payload size up to which payloads are copied. A larger one may take over the read buffer.
+/// The payload size up to which payloads are copied out of the read buffer. A larger payload can take over
+/// the buffer instead.
 const COPIED_BYTES_MAX: usize = 32 << 10;
 
 /// The smallest Maximum Packet Size at which a client is sent Reason Strings.
@@ -125,8 +126,9 @@ impl Decoder {
     }
 }
 
-/// Removes a packet of `total` bytes and returns its last `length` bytes, the payload. A payload may be
-/// queued for a long time, so it shares its allocation with no other packet and fills at least half of it.
+/// Removes a packet of `total` bytes and returns its last `length` bytes, the payload. A payload can stay
+/// queued for a long time. It therefore shares its allocation with no other packet, and fills at least half
+/// of that allocation.
 pub(super) fn take_payload(bytes: &mut BytesMut, total: usize, length: usize) -> Bytes {
     let start = total - length;
     if length <= COPIED_BYTES_MAX || length < bytes.capacity() / 2 {

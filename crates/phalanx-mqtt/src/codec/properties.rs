@@ -9,8 +9,8 @@ use super::Reason;
 use super::malformed::{Fault, Parsed, forbidden, malformed};
 use super::reader::Reader;
 
-/// The maximum number of User Properties in one packet. A decoded property can take ten times its encoded
-/// size in memory.
+/// The maximum number of User Properties in one packet. It is limited because a decoded property can take ten
+/// times its encoded size in memory.
 pub const USER_PROPERTIES_MAX: usize = 1_000;
 
 /// Reads a property section. `take` reads the value of each property and returns whether the packet may

@@ -51,8 +51,8 @@ pub(crate) enum AckKind {
 pub(crate) fn ack(out: &mut BytesMut, version: Version, kind: AckKind, id: u16, reason: Reason) {
     let [high, low] = id.to_be_bytes();
     if out.capacity() == 0 {
-        // Most acknowledgements are sent alone, and an exactly full buffer converts to `Bytes` without
-        // another allocation.
+        // Allocate exactly four bytes. Most acknowledgements are sent alone, and a full buffer converts to
+        // `Bytes` without another allocation.
         *out = BytesMut::with_capacity(4);
     }
     if version == Version::V311 || reason == Reason::SUCCESS {

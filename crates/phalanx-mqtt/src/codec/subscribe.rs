@@ -8,8 +8,8 @@ use super::properties::{self, once, pair};
 use super::reader::Reader;
 use super::{Reason, RetainHandling, Subscribe, Unsubscribe, Version, Wanted};
 
-/// The maximum number of topic filters in one packet. A filter costs far more to process than its size
-/// suggests.
+/// The maximum number of topic filters in one packet. It is limited because a filter costs far more to
+/// process than its size suggests.
 pub const FILTERS_MAX: usize = 1_000;
 
 pub(super) fn read(version: Version, reader: &mut Reader<'_>) -> Parsed<Subscribe> {

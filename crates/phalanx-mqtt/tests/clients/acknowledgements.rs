@@ -143,8 +143,8 @@ fn duplicate_publishes_share_one_pending_ack() {
     }
     pair.sync();
     assert_eq!((pair.node.seen(client), pair.arrived), (vec![ServerPacket::PubRec(1, 0)], 1));
-    // Once other nodes have the message, each duplicate is acknowledged. Those acknowledgements cannot pile
-    // up without limit behind a pending message.
+    // Once other nodes have the message, each duplicate is acknowledged. A client whose acknowledgements pile
+    // up behind a pending message is disconnected at the Receive Maximum.
     pair.node.publish(client, numbered("far/1", "v", Qos::ExactlyOnce, 1));
     assert_eq!(pair.node.seen(client), [ServerPacket::PubRec(1, 0)]);
     pair.node.publish(client, numbered("far/1", "v", Qos::AtLeastOnce, 2));

@@ -13,8 +13,8 @@ use crate::kit::{numbered, persistent, transient};
 use crate::migration::{subscribe, will};
 use crate::packets::{ReceivedMessage, ServerPacket};
 
-/// The number of messages per publisher: all but one while the client moves, and one afterwards. This stays
-/// within the server's Receive Maximum.
+/// The number of messages per publisher, which stays within the server's Receive Maximum. The last one is
+/// sent after the client has finished moving, and the others while it moves.
 const SENT_MAX: u16 = 31;
 
 /// The time within which the cluster recovers from the loss of a node.

@@ -136,7 +136,8 @@ fn new_filter_shapes_per_client_are_limited() {
         )
     };
     assert_eq!(subscribe(&mut node, one, &[0, 1, 2, 3, 4, 5, 6, 7, 8, 0]), [0, 0, 0, 0, 0, 0, 0, 0, 0x97, 0]);
-    // Shapes that another client uses, and filters without `+`, do not count.
+    // Filter shapes (sets of `+` positions) that another client uses do not count against the quota, and
+    // neither do filters without `+`.
     assert_eq!(subscribe(&mut node, two, &[8, 7, 6]), [0, 0, 0]);
     assert_eq!(subscribe(&mut node, one, &[8]), [0]);
     let plain = (1..30).map(|levels| wanted(&vec!["x"; levels].join("/"), Qos::AtMostOnce)).collect();

@@ -68,8 +68,8 @@ pub(crate) struct AuditEvent {
     pub(crate) from: String,
     pub(crate) action: &'static str,
     pub(crate) object: String,
-    /// Whether the operation is a call to a worker. Calls are frequent and rarely of interest, so the
-    /// application's log has them at debug level unless they are denied.
+    /// Whether the operation is a call to a worker. Calls are frequent and rarely of interest, so they go to
+    /// the application's log at debug level, unless they are denied.
     pub(crate) is_call: bool,
 }
 
@@ -92,7 +92,8 @@ fn one() -> u32 {
 
 /// Formats the start of a line, which never changes.
 pub(super) fn head(unix_ms: u64, event: &AuditEvent, is_shared: bool) -> String {
-    // The formatter supports no later year, and such a clock is wrong anyway.
+    // Cap the time at the end of the year 9999. The formatter supports no later year, and such a clock is
+    // wrong anyway.
     const YEAR_9999_MS: u64 = 253_402_300_799_000;
     let moment = UNIX_EPOCH + Duration::from_millis(unix_ms.min(YEAR_9999_MS));
     let object = &event.object[..event.object.floor_char_boundary(OBJECT_BYTES_MAX)];

@@ -61,7 +61,7 @@ pub(super) fn numbers(directory: &Path) -> io::Result<Vec<u64>> {
 }
 
 fn open(directory: &Path, number: u64) -> io::Result<File> {
-    // Not in append mode, which would also append the writes that overwrite a tail.
+    // Do not use append mode: it would turn the writes that overwrite a line's tail into appends.
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(false).mode(FILE_MODE);
     options.open(path_of(directory, number))

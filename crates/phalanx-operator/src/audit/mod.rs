@@ -20,7 +20,8 @@ use entry::{head, tail};
 use files::{Files, TailPosition};
 use rate_limit::{LineKind, RateKey, RateLimiter, key};
 
-/// The maximum number of shared lines that are kept open for updates.
+/// The maximum number of shared lines, which each count several similar events, that are kept open for
+/// updates.
 const SHARED_MAX: usize = 1_024;
 
 /// The log in which a node records operators' changes and calls. Cheap to clone.

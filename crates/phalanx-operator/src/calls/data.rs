@@ -20,7 +20,8 @@ use crate::{Failure, FailureKind};
 /// The timeout for a data request. It is long because the control node queries the set's workers.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long a set's replica placement is cached. Workers report it if a request uses an outdated placement.
+/// How long a set's replica placement is cached. If a request uses an outdated placement, the workers report
+/// that.
 const CACHE_TTL: Duration = Duration::from_secs(5);
 
 impl Calls {
@@ -282,7 +283,8 @@ impl GatewayCluster {
         match self.calls.query_sets(SetQuestion::Known(set.clone())).await {
             Ok(SetAnswer::Known(Some(known))) => {
                 let known = Arc::new(known);
-                // Do not cache a set that has no replica sets yet: it gets them shortly.
+                // Do not cache a data set whose shards have not been assigned to workers yet, because that
+                // happens shortly.
                 if known.parts.iter().all(|orders| !orders.places.present.is_empty()) {
                     let mut all = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
                     all.insert(set.clone(), (Instant::now(), known.clone()));

@@ -53,8 +53,8 @@ pub(super) fn members(facts: &Facts) -> Vec<Finding> {
     vec![Finding::new("control-node-down", down, description, remedy)]
 }
 
-/// Reports pairs of control nodes that both respond but have no link to each other. A link shows as a
-/// round-trip time metric.
+/// Reports pairs of control nodes that both respond but have no link to each other. A link is recognized by
+/// its round-trip time metric.
 pub(super) fn links(facts: &Facts) -> Vec<Finding> {
     let mut linked: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for node in facts.sums("phalanx_majority", &[]).into_keys() {

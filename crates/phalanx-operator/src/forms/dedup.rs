@@ -1,8 +1,8 @@
 //! Deduplication of events that several nodes report, such as a control node going down.
 //!
 //! Events are not compared by time, because clocks differ and an event can recur. Instead, a node's nth
-//! report of an event counts as its nth occurrence, and is shown unless another node has already reported it
-//! n times.
+//! report of an event counts as the nth occurrence. That report is shown unless another node has already
+//! reported the event n times.
 
 use std::collections::hash_map::DefaultHasher;
 use std::collections::{BTreeMap, VecDeque};
@@ -74,7 +74,7 @@ fn dedup_key(kind: &EventKind) -> Option<String> {
             payload.hash(&mut hasher);
             format!("{from} {} {name}", hasher.finish())
         }
-        // The worker's next host reports these too.
+        // The next control node that hosts the worker reports these events too.
         EventKind::TaskStarted(task) | EventKind::TaskStopped { task, .. } => task.task.clone(),
         EventKind::Expelled
         | EventKind::PartitionOccurred

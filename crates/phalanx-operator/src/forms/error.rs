@@ -111,7 +111,8 @@ fn certificate_error(error: &ConnectError) -> Option<Trouble> {
         ConnectError::Network(OperatorError::Connect(phalanx::ConnectError::Dial { socket, error })) => {
             match error {
                 DialError::Refused(CloseReason::Application { detail, .. }) => detail.clone(),
-                // The version ranges overlap, so the node was rejected for its lack of certificate support.
+                // The version ranges overlap, so the dial can only have failed because the node does not
+                // support certificates.
                 DialError::Version { ours, theirs } if ours.common(*theirs).is_some() => {
                     let problem = "is older than 0.1.6 and does not support certificates: upgrade it, or connect \
                          to another one";
@@ -182,8 +183,8 @@ impl From<DataError> for Trouble {
     }
 }
 
-/// Describes a call's failure reason for operators, whose remedy is in the configuration and not in handler
-/// code.
+/// Describes a call's failure reason for operators. Any remedy refers to the configuration, because operators
+/// cannot change handler code.
 #[must_use]
 pub fn told(reason: &Reason) -> String {
     match reason {

@@ -112,9 +112,9 @@ pub fn event_name(kind: &EventKind) -> &'static str {
     }
 }
 
-/// Returns the JSON view of an event, with the reporting node `by` under `told_by`. If `is_merged` is true,
-/// as for events from several nodes, an event without a `node` key gets its sender or the reporting node
-/// there.
+/// Returns the JSON view of an event, with the reporting node `by` under `told_by`. Set `is_merged` for
+/// events from several nodes. A view that has no `node` key then gets one, which names the sender of a user
+/// event and otherwise the reporting node.
 pub fn told_event(by: &Boot, event: &ToldEvent, is_merged: bool) -> Value {
     let mut view = self::event(event);
     if is_merged && view.get("node").is_none() {

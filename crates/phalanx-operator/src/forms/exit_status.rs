@@ -3,7 +3,8 @@
 use phalanx::{EndSummary, ProgramExit, TaskEnding, TaskState};
 use serde_json::{Value, json};
 
-/// The classes whose tasks run a program. Such a task produces an output even if its program fails.
+/// The classes whose tasks run a program. Such a task completes with an output, not an error, even if its
+/// program fails.
 const PROGRAM_CLASSES: [&str; 2] = ["process", "docker"];
 
 /// The state of a finished task for which no node has reported whether its program succeeded.

@@ -64,11 +64,13 @@ async fn collect_metrics(
         match response {
             Some(metrics) => drop(facts.metrics.insert(node, metrics)),
             None if controls.contains(&node) => facts.silent.push(node),
-            // The worker is, or will soon be, reported as missing.
+            // An unresponsive worker needs no entry here, because it is, or will soon be, reported as
+            // missing.
             None => {}
         }
     }
-    // An older node does not support this request, and other findings cover a node that does not respond.
+    // Ignore failures: an older node does not support this request, and other findings cover a node that does
+    // not respond.
     if let Ok(Ok(orphans)) = tokio::time::timeout(QUERY_TIMEOUT, calls.orphaned_data_sets()).await {
         facts.orphaned_sets = orphans.into_iter().map(|orphan| orphan.set).collect();
     }

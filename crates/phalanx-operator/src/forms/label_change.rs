@@ -10,7 +10,7 @@ use phalanx_base::{Item, ItemError, LabelsError};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LabelChange {
     item: Option<String>,
-    /// The key to change, or the label's name if there is neither an item nor a value.
+    /// The key to change. If `item` and `value` are both `None`, this is the name of a label instead.
     target: String,
     value: Option<String>,
     is_removal: bool,

@@ -61,7 +61,8 @@ impl Source {
 pub struct Window {
     from_unix_ms: u64,
     is_open: bool,
-    /// A pending `Missed` or `Gap` marker, which is passed on only if the next event is.
+    /// A pending `Missed` or `Gap` marker. It is passed on only if the event that follows it is inside the
+    /// window.
     missed: Option<ToldEvent>,
 }
 

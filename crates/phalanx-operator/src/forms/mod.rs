@@ -87,7 +87,8 @@ pub fn word(status: NodeStatus) -> String {
 
 /// Formats milliseconds since the Unix epoch as an RFC 3339 time in UTC.
 pub fn time(unix_ms: u64) -> String {
-    // The formatter supports no later year, and such a clock is wrong anyway.
+    // Cap the time at the end of the year 9999. The formatter supports no later year, and such a clock is
+    // wrong anyway.
     const YEAR_9999_MS: u64 = 253_402_300_799_000;
     let moment = UNIX_EPOCH + Duration::from_millis(unix_ms.min(YEAR_9999_MS));
     humantime::format_rfc3339_millis(moment).to_string()

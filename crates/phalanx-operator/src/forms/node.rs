@@ -42,7 +42,7 @@ pub struct Known<'a> {
 
 impl<'a> Known<'a> {
     /// Returns the node's name if it is a control node that does not support forwarded operator requests,
-    /// such as one of version 0.1.1. Its job classes show this.
+    /// such as one of version 0.1.1. Such a node is recognized by its job classes.
     pub fn earlier_control(&self) -> Option<&'a NodeId> {
         let (worker, _) = (self.worker?, self.member?);
         let is_supported =
@@ -50,8 +50,8 @@ impl<'a> Known<'a> {
         (!is_supported).then_some(&worker.node)
     }
 
-    /// Returns the node's state as a keyword: its worker status, else its liveness, else `not-connected` if
-    /// it is missing.
+    /// Returns the node's state as a keyword. This is the first that applies of its worker status, its
+    /// liveness as a control node, and `not-connected` for a missing worker.
     pub fn state(&self) -> Option<String> {
         let hosted = self.worker.map(|worker| word(worker.status));
         let member = || self.member.map(|member| member.liveness.as_str().to_owned());

@@ -7,8 +7,9 @@ use std::net::AddrParseError;
 use std::num::{IntErrorKind, ParseIntError};
 use std::str::{FromStr, ParseBoolError};
 
-/// Parses user input as `T`. If the exact text does not parse, tries it again without surrounding whitespace,
-/// in lowercase if it is a single word, and with `yes`, `on`, `1`, `no`, `off` and `0` as booleans.
+/// Parses user input as `T`. If the exact text does not parse, tries these variants: without surrounding
+/// whitespace, in lowercase if it is a single word, and with `yes`, `on`, `1`, `no`, `off` and `0` read as
+/// booleans.
 ///
 /// # Errors
 /// Returns a message that explains what to write instead.

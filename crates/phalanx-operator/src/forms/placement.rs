@@ -15,7 +15,8 @@ pub struct Choice {
     pub selector: Option<Selector>,
     /// A data object, as `SET/NAME`, of which the worker must hold a replica.
     pub near: Option<String>,
-    /// Selectors of preferred workers, each with a weight in percent of the weight of load.
+    /// Selectors of preferred workers, each with a weight in percent. A weight of 100 outweighs any
+    /// difference in load.
     pub prefer: Vec<(Selector, i16)>,
     /// The strategy that ranks eligible workers.
     pub rank: Rank,

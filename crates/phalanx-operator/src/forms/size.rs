@@ -73,7 +73,7 @@ fn unit_bytes(unit: &str) -> Option<u64> {
 /// Multiplies a decimal number by the size of its unit, rounding down to whole bytes.
 fn multiply(number: &str, multiplier: u64) -> Result<u64, SizeError> {
     let (integer, fraction) = number.split_once('.').unwrap_or((number, "0"));
-    // Eighteen digits are enough: thirteen resolve a TiB to one byte.
+    // Accept at most eighteen decimal places. Thirteen already give a size in TiB to the byte.
     let is_fraction =
         (1..=18).contains(&fraction.len()) && fraction.bytes().all(|digit| digit.is_ascii_digit());
     if !is_fraction || integer.is_empty() || (multiplier == 1 && number.contains('.')) {

@@ -17,7 +17,8 @@ pub const ASKED_AT_ONCE_MAX: usize = 32;
 /// The timeout for querying one worker. A worker that misses it is reported as unreachable.
 const WORKER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The maximum number of tasks whose exit is queried individually from an old worker: about one screen.
+/// The maximum number of tasks for which an old worker is asked for the program's exit status, one request
+/// each. This is about one screen of tasks.
 const EXIT_QUERIES_MAX: usize = 32;
 
 /// The maximum number of matches that the error for an ambiguous task name lists.
@@ -71,8 +72,8 @@ pub async fn rows_of(worker: &WorkerHandle, which: Which) -> Result<Vec<Row>, Op
     Ok(rows)
 }
 
-/// Queries the program exits of the most recently finished tasks. A worker of version 0.1.1 reports only one
-/// per request.
+/// Queries the exit statuses of the most recently finished tasks' programs. A worker of version 0.1.1 reports
+/// only one per request.
 async fn query_exits(worker: &WorkerHandle, rows: &mut [Row]) {
     let mut unknown: Vec<&mut Row> = rows.iter_mut().filter(|row| row.is_unjudged()).collect();
     unknown.sort_by_key(|row| row.ended_ms_ago());

@@ -13,7 +13,8 @@ use crate::{AskError, Client, FailureKind, JobDetails, JobLine};
 /// The reason why each job is not running as specified, by job name.
 pub type Waits = BTreeMap<JobName, String>;
 
-/// The maximum number of jobs in a list that are explained: one screen, because each takes a request.
+/// The maximum number of jobs in a list that are explained. It is limited to one screen, because each
+/// explanation takes a request.
 const REASONS_MAX: usize = 50;
 
 /// Explains what a job is waiting for, or why it has failed. Returns `None` if nothing is wrong.
@@ -105,8 +106,8 @@ fn unreachable(details: &JobDetails, node: &NodeId, workers: &Workers) -> String
     }
 }
 
-/// Returns the first instance that is waiting for a worker or for its restart backoff, other than between two
-/// successful runs.
+/// Returns the first instance that is waiting for a worker or for its restart backoff. Skips instances that
+/// are only between two successful runs.
 fn pending(details: &JobDetails) -> Option<&InstanceRecord> {
     let is_waiting = |record: &&InstanceRecord| {
         record.state == InstanceState::Pending && !record.has_succeeded(&details.spec)

@@ -41,7 +41,8 @@ struct Page {
     events: VecDeque<ToldEvent>,
     bytes: usize,
     through: u64,
-    /// A pending `Missed` or `Gap` marker, which is included only if the next event is.
+    /// A pending `Missed` or `Gap` marker. It is added to the page only together with the event that follows
+    /// it.
     missed: Option<ToldEvent>,
 }
 

@@ -54,7 +54,7 @@ fn check_within(requested: Permissions, own: &Permissions) -> Result<Permissions
     let has_classes = match (requested.classes(), own.classes()) {
         (_, None) => true,
         (Some(requested), Some(own)) => requested.is_subset(own),
-        // The `read` role needs no class.
+        // The request names no classes, which is allowed only for a lower role: `read` runs no job class.
         (None, Some(_)) => requested.right() < own.right(),
     };
     match requested.right() <= own.right() && has_classes {

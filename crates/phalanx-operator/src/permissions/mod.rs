@@ -26,7 +26,8 @@ use crate::wire::WireError;
 /// `admin`.
 const BUILT_IN_PREFIX: &str = "phalanx.";
 
-/// The job class that runs programs. Viewing command lines requires it, because they may contain passwords.
+/// The job class that runs programs. Viewing command lines requires permission to run this class, because
+/// they can contain passwords.
 const PROCESS_CLASS: &str = "process";
 
 /// The permission that an operator needs for a request.
@@ -143,15 +144,16 @@ pub(crate) fn gateway_requirement(request: &GatewayUse<'_>) -> Requirement {
         GatewayUse::Start { class, .. } | GatewayUse::Task { class: Some(class), .. } => {
             class_requirement(class)
         }
-        // The class is not looked up for an operator who is not restricted to certain classes.
+        // `class` is `None` for an operator who is not restricted to certain classes, because no lookup is
+        // needed then.
         GatewayUse::Task { class: None, .. } => Requirement::Role(OperatorRole::Run),
         // Unknown variants of this non-exhaustive enum require `admin`.
         _ => ADMIN,
     }
 }
 
-/// Returns whether a call only fetches extra details for a task list. An operator who may not see them gets
-/// the list without them.
+/// Returns whether a call only fetches extra details for a task list. An operator without permission to see
+/// those details gets the list without them.
 pub(crate) fn is_optional(request: &GatewayUse<'_>) -> bool {
     matches!(request, GatewayUse::Request { class: TaskQuestions::NAME, .. })
 }

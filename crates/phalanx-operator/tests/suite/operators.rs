@@ -206,7 +206,7 @@ async fn logins_and_tokens_are_valid_until_their_signing_secret_is_retired() {
     let (token, _) = control.certificates().make_token(&late, permissions.clone(), life).unwrap();
     let both = Secrets::from(cluster.secret.clone()).with_new(Secret::random()).unwrap();
     control.change_secrets(&both).unwrap();
-    // The invitation's holder knows only the key that signed it.
+    // The invitation's holder knows only the key from before the rotation, and must still be able to enrol.
     let late = Client::connect_as(&invitation, &[]).await.unwrap().enrol(&invitation).await.unwrap();
     let during = cluster.login("during", permissions).await;
     for login in [&before, &late, &during] {
@@ -249,7 +249,7 @@ async fn operator_can_run_only_the_listed_classes() {
     assert_eq!((denied.needs, denied.class.as_deref()), (OperatorRole::Run, Some("other")));
     assert!(refused.to_string().contains("night lacks the right run for the class other"), "{refused}");
     assert!(handle.start::<Echo<1>>(()).await.is_err());
-    // The task's class decides, no matter who started the task.
+    // Permission depends on the task's class, no matter who started the task.
     let other = control.worker(worker.id()).start::<Echo<1>>(()).await.unwrap();
     let task = handle.task::<Echo<1>>(other.id()).await.unwrap();
     assert!(task.command(1).await.unwrap_err().reason().unwrap().gateway_refusal().is_some());
@@ -300,7 +300,7 @@ async fn listener_without_certificate_support_rejects_certificates() {
     control.shutdown().await;
 }
 
-/// An invitation is valid for minutes, but a node's clock may be hours ahead.
+/// An invitation is valid for only minutes, but must still work when a node's clock is hours ahead.
 #[tokio::test(flavor = "multi_thread")]
 async fn clock_skew_does_not_lock_operators_out() {
     let hours = 3 * 60 * 60 * 1_000;

@@ -116,8 +116,8 @@ async fn requests_are_served_over_the_socket_and_the_network() {
         .await
         .unwrap();
     timeout(TIMEOUT, worker.wait_for(NodeStatus::Ready)).await.unwrap();
-    // The worker is ready as soon as it has granted its fence, but its control node learns that a moment
-    // later.
+    // The worker is ready as soon as it has accepted its control node, but the control node learns that a
+    // moment later.
     let is_ready = |event: &ClusterEvent| match event {
         ClusterEvent::Worker { worker, status, .. } => {
             *worker == id("worker-1") && *status == NodeStatus::Ready

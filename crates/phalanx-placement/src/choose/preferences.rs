@@ -10,8 +10,8 @@ use crate::{LabelPath, Metric, Selector};
 /// the highest is best.
 ///
 /// A worker that does not report the metric counts as half full. Load reports lag task starts by seconds, so
-/// each running task also reduces a worker's free share slightly: 64 tasks reduce it by a third, and the
-/// reduction never reaches half.
+/// each running task also reduces a worker's free share (its unused fraction of the resource) slightly. With
+/// 64 tasks the reduction is a third, and it never reaches half.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Ranking {
     /// Prefers the least loaded worker by this metric, which evens out the load.
@@ -57,7 +57,7 @@ pub struct Affinity {
 }
 
 /// Spreads a job's tasks over the values of a label: the value with the fewest of the job's tasks wins,
-/// regardless of the score. Workers without a value count as one additional value.
+/// regardless of the score. All workers that have no value for the label form one additional group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Spread {
     /// The label to spread over, such as `zone`.
@@ -95,8 +95,8 @@ impl Preferences {
     pub const SPREADS_MAX: usize = 4;
     /// The maximum absolute weight of an affinity: ten times the range of a ranking.
     pub const WEIGHT_PERCENT_MAX: i16 = 1000;
-    /// The maximum number of workers that one choice ranks. A caller that all of them decline should choose
-    /// again.
+    /// The maximum number of workers that one choice ranks. If all of them decline the work, the caller
+    /// should choose again.
     pub const RANKED_MAX: usize = 64;
     /// The default number of workers that a choice ranks.
     pub const RANKED: usize = 3;

@@ -95,7 +95,8 @@ impl fmt::Display for Refusal<'_> {
     }
 }
 
-/// A condition that a worker must meet. It displays as the failure of several workers, such as "lack gpu".
+/// A condition that a worker must meet. It displays as a phrase about several workers that fail it, such as
+/// "lack gpu".
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Condition {
     /// The worker has this job class.
@@ -126,7 +127,8 @@ pub enum Condition {
 
 impl Condition {
     /// Whether the condition is permanent: its outcome changes only if a worker's job classes or labels do.
-    /// The others change over time, for example when a worker becomes ready or a task ends.
+    /// The outcome of any other condition changes over time, for example when a worker becomes ready or a
+    /// task ends.
     #[must_use]
     pub fn is_lasting(&self) -> bool {
         matches!(self, Self::Class(_) | Self::Clause(_) | Self::NotExcluded)

@@ -109,7 +109,8 @@ fn ranking_of(ranking: Ranking, worker: &WorkerView<'_>, random: u64) -> f64 {
     match ranking {
         Ranking::LeastLoaded(metric) => free(metric),
         Ranking::Pack(metric) => 1.0 - free(metric),
-        // This decreases as `-ln(u) ÷ free` grows, and is still a number when that is infinite.
+        // This score decreases as `-ln(u) ÷ free` grows, and is 0 rather than NaN when that quotient is
+        // infinite.
         Ranking::Weighted(metric) => 1.0 / (1.0 - random.ln() / free(metric)),
         Ranking::Random => random,
     }

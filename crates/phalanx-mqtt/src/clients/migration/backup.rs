@@ -208,8 +208,8 @@ impl Clients {
     }
 }
 
-// Mirrors this node's sessions to their backup nodes. CONNACK and SUBACK wait for the mirror, so what they
-// acknowledge survives a failure of this node.
+// Mirrors this node's sessions to their backup nodes. CONNACK and SUBACK wait for the mirror, so that an
+// acknowledged session or subscription survives a failure of this node.
 
 /// The target size of a mirror request in bytes, unless a single item is larger.
 const REQUEST_BYTES_MAX: usize = 256 << 10;

@@ -86,7 +86,8 @@ impl Clients {
         }
         let claim = Claim {
             migration: MigrationId { to: me, number: self.migrations.next_id() },
-            // No client triggered this claim, so any claim by a connecting client must be newer.
+            // No client triggered this claim, so use time 0, which makes any claim by a connecting client
+            // newer.
             unix_ms: 0,
             client: id.to_owned(),
             user,

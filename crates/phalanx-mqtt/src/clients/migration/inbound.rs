@@ -23,8 +23,9 @@ pub(in crate::clients) struct PendingConnection {
 /// Holds back or discards the live messages for a session that is migrating to this node.
 #[derive(Debug, Default)]
 pub(in crate::clients) struct Gate {
-    /// The nodes whose marks have not arrived yet, and whose messages the old node therefore forwards. `None`
-    /// before marks are requested, when it forwards all messages.
+    /// The nodes whose marks (cut-over points in their message streams) have not arrived yet. The old node
+    /// still forwards their messages. `None` before marks are requested, while the old node forwards all
+    /// messages.
     closed_for: Option<BTreeSet<NodeId>>,
     /// Whether the old node's subscriptions and queued messages have all arrived.
     pub(super) is_complete: bool,
@@ -79,7 +80,8 @@ pub(super) enum Step {
     Fetching,
     /// Waiting until other nodes know this node's routes for the session's subscriptions.
     Announcing,
-    /// Asking all nodes to send a mark.
+    /// Asking all nodes to send a mark: the point in their message streams from which this node delivers
+    /// their messages.
     Marking,
     /// Fetching the messages that the old node received before the marks.
     Finishing,

@@ -50,7 +50,7 @@ pub struct ClientQuestion {
 #[derive(Debug, Default)]
 pub(super) struct Migrations {
     me: Option<Boot>,
-    /// This node's boot and whether it had a majority, as of the last membership update.
+    /// This node's name and generation, and whether it had a majority, as of the last membership update.
     seen: Option<(Boot, bool)>,
     /// The other live control nodes, and whether each supports migration. Versions before 0.1.5 do not.
     peers: BTreeMap<Boot, bool>,
@@ -59,7 +59,7 @@ pub(super) struct Migrations {
     arrivals: BTreeMap<u64, InboundMigration>,
     by_client: BTreeMap<String, u64>,
     outbound: BTreeMap<MigrationId, SubscriberId>,
-    /// The outbound migrations for which a mark has arrived.
+    /// The outbound migrations for which a mark (a cut-over point in a node's message stream) has arrived.
     marked: BTreeSet<MigrationId>,
     /// The inbound migrations that can advance to their next step.
     ready: BTreeSet<u64>,
@@ -227,8 +227,9 @@ impl Clients {
         self.migrations.replies.pop_front()
     }
 
-    /// Puts a mark in this node's message streams to a migration's old and new node. Returns `false` if
-    /// either is unreachable.
+    /// Puts a mark in this node's message streams to a migration's old and new node. The old node delivers
+    /// the messages before the mark, and the new node those after it. Returns `false` if either node is
+    /// unreachable.
     fn mark(&mut self, now: Now, exchange: &mut Exchange, migration: &MigrationId, former: &NodeId) -> bool {
         let mut deliveries = Vec::new();
         let is_marked = exchange.mark(

@@ -19,11 +19,12 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(10);
 pub(in crate::clients) struct OutboundMigration {
     claim: Claim,
     last_request_at: Instant,
-    /// The number of the last page sent. `begin` and `end` are its item positions.
+    /// The number of the last page sent. `begin` and `end` are the positions of that page's items in the
+    /// session.
     page: u64,
     begin: u64,
     end: u64,
-    /// The nodes whose marks have arrived.
+    /// The nodes whose marks (cut-over points in their message streams) have arrived.
     marks: BTreeSet<NodeId>,
     /// The messages received after their sender's mark. The new node gets them too, so they are used only if
     /// the migration is cancelled.

@@ -8,7 +8,8 @@ use phalanx_topics::{Delivery, Exchange, Message, Now, SubscriberId};
 use super::wire::{Item, WireDelivery};
 use crate::clients::client::Client;
 
-/// The target size of a page in bytes, unless a single message is larger. A call holds one megabyte.
+/// The target size of a page in bytes, unless a single message is larger. It stays below the limit of one
+/// megabyte per call.
 const PAGE_BYTES_MAX: usize = 512 << 10;
 
 /// The maximum number of Subscription Identifiers migrated with a message. A message rarely matches that many

@@ -69,9 +69,9 @@ impl Clients {
         self.migrations.send_request(from, request);
     }
 
-    /// Handles a completely fetched session. This node may fail as soon as the client is accepted, and that
-    /// must neither lose subscriptions nor redeliver messages. So the backup node mirrors the session first,
-    /// and then the old node deletes it.
+    /// Handles a completely fetched session: the backup node mirrors it first, and then the old node deletes
+    /// it. Both happen before the client is accepted, so that a failure of this node right afterwards neither
+    /// loses subscriptions nor redelivers messages.
     fn finish_fetch(&mut self, number: u64) {
         let Some(arrival) = self.migrations.arrivals.get_mut(&number) else { return };
         arrival.step = Step::Mirroring;
@@ -183,8 +183,8 @@ impl Clients {
         self.record_mark(number, from, is_marked);
     }
 
-    /// Records whether `node` has sent its mark. Without a mark, it is unknown which of its messages the old
-    /// node forwards, so the gate opens for it.
+    /// Records whether `node` has sent its mark. If it has not, there is no way to know which of its messages
+    /// the old node forwards, so this node stops discarding them.
     fn record_mark(&mut self, number: u64, node: NodeId, is_marked: bool) {
         let Some(arrival) = self.migrations.arrivals.get_mut(&number) else { return };
         if is_marked {
@@ -239,7 +239,7 @@ impl Clients {
             }
             // The session is migrating to the node of the newer connection.
             None if arrival.is_superseded => {}
-            // The node that claimed this node's session did not fetch it.
+            // If another node claimed the session from this one but did not fetch it, cancel that migration.
             None => {
                 let here = self
                     .registry

@@ -11,7 +11,7 @@ use crate::clients::id_conflict::Takeovers;
 /// The format version that this release writes and reads.
 const FORMAT_VERSION: u8 = 1;
 
-/// Identifies a session migration by its destination node and a number that this node assigned.
+/// Identifies a session migration by its destination node and a number that the destination assigned.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct MigrationId {
     pub(crate) to: Boot,
@@ -97,7 +97,8 @@ pub(crate) enum Item {
     Session {
         user: Option<String>,
         is_open: bool,
-        /// The Session Expiry Interval in seconds. `left` is the remainder of it if the client is offline.
+        /// The Session Expiry Interval in seconds. `left` is the number of seconds that remain if the client
+        /// is offline.
         expiry: u32,
         left: Option<u32>,
         /// When the client last connected, in milliseconds since the Unix epoch.

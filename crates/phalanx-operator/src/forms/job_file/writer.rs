@@ -66,7 +66,7 @@ impl Lines {
 
     pub(super) fn number(&mut self, key: &str, number: Option<impl TryInto<i64>>) {
         if let Some(number) = number {
-            // TOML has no larger integers.
+            // Saturate at `i64::MAX`, the largest TOML integer.
             self.value(key, number.try_into().unwrap_or(i64::MAX));
         }
     }

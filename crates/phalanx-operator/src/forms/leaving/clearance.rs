@@ -1,4 +1,4 @@
-//! The one check that decides whether a worker may be removed. Drain, stop and scale-down all use it.
+//! The one check that decides whether a worker is safe to remove. Drain, stop and scale-down all use it.
 
 use std::fmt;
 
@@ -21,7 +21,7 @@ pub(super) struct Clearance {
     /// All tasks but those of per-node jobs. Transfers of files and objects run as tasks, so they are included.
     pub(super) work: Vec<TaskInfo>,
     pub(super) per_node: Vec<TaskInfo>,
-    /// `None` if the worker may be removed.
+    /// The reason why the worker must keep running, or `None` if it is safe to remove.
     pub(super) obstacle: Option<Obstacle>,
 }
 

@@ -34,10 +34,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long to wait beyond the tasks' grace period for the worker to report that they have ended.
 const MARGIN: Duration = Duration::from_secs(10);
 
-/// How often replicas are counted, which takes a request for each set.
+/// How often the worker's replicas are counted. Each count takes one request per data set.
 const DATA_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a request is retried while links and owners change.
+/// How long a request is retried while links change or the worker moves to another control node.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A receiver of progress reports while a worker drains or stops.
@@ -88,11 +88,13 @@ impl<L: Listener> Leaving<L> {
         Self { kind, ..self }
     }
 
-    /// Makes the worker refuse new tasks, waits until its tasks and replicas have left, and stops the tasks of per-node jobs last.
-    /// With `force`, the tasks that still run at the deadline are stopped, with that grace period.
+    /// Makes the worker refuse new tasks, waits until its tasks and replicas have left, and stops the tasks
+    /// of per-node jobs last. If `force` is set, the tasks that still run at the deadline are stopped, with
+    /// `force` as their grace period.
     ///
     /// # Errors
-    /// Returns a [`Trouble`] unless the worker may be removed. `force` does not override remaining replicas.
+    /// Returns a [`Trouble`] unless the worker is safe to remove. A worker that still holds replicas is not,
+    /// even with `force`.
     pub async fn drain(&mut self, deadline: Duration, force: Option<Duration>) -> Result<(), Trouble> {
         let mut clearance = self.wait_for_clearance(Instant::now() + deadline).await?;
         let grace_max = force.filter(|_| clearance.obstacle.is_some()).unwrap_or(Duration::MAX);
@@ -102,7 +104,8 @@ impl<L: Listener> Leaving<L> {
                 self.stop_and_wait(grace).await?;
                 clearance = self.clearance().await?;
             }
-            // Unlike `stop_tasks`, this spares per-node jobs, and reaches the tasks that would outlive the agent.
+            // Stop the tasks one by one. Unlike `stop_tasks`, this spares per-node jobs, and also stops the
+            // tasks that would outlive the agent.
             self.stop_each(clearance.work.iter().map(|task| (task.task.clone(), grace)).collect()).await?;
             clearance = self.clearance().await?;
         }
@@ -124,10 +127,13 @@ impl<L: Listener> Leaving<L> {
                 )
             }
             Some(left @ Obstacle::Replicas(_)) => format!(
-                "{node} still holds replicas: {left} after {time}: leave it running until other workers have capacity for them"
+                "{node} still holds replicas after {time}: {left}; leave it running until other workers \
+                 have capacity for them"
             ),
             Some(unknown @ Obstacle::Unknown(_)) => {
-                format!("{node} must keep running: {unknown} after {time}: drain it again later")
+                format!(
+                    "{node} must keep running: after {time}, the drain still {unknown}; drain it again later"
+                )
             }
         };
         Err(Trouble::failed(message))
@@ -164,7 +170,7 @@ impl<L: Listener> Leaving<L> {
         self.report_summary().await
     }
 
-    /// Checks that the worker is still drained and may be removed.
+    /// Checks that the worker is still drained and is safe to remove.
     ///
     /// # Errors
     /// Returns a [`Trouble`] that explains why the worker must keep running.
@@ -193,7 +199,7 @@ impl<L: Listener> Leaving<L> {
         )))
     }
 
-    /// Drains the worker until it may be removed or the deadline has passed, and reports the progress.
+    /// Drains the worker until it is safe to remove or the deadline has passed, and reports the progress.
     async fn wait_for_clearance(&mut self, deadline: Instant) -> Result<Clearance, Trouble> {
         let mut boot = self.worker.info().await?.boot;
         self.begin_drain().await?;
@@ -211,7 +217,8 @@ impl<L: Listener> Leaving<L> {
                 continue;
             }
             if DrainKind::of(&info.labels).is_none() {
-                // A worker older than 0.1.13 loses the label when a control node relabels it.
+                // Start the drain again, because a worker older than 0.1.13 loses its drain label when a
+                // control node relabels it.
                 self.begin_drain().await?;
             }
             if !waits_for_data {

@@ -49,14 +49,14 @@ impl Replicas {
         }
         let stored = Self::stored(worker).await?;
         if stored.is_empty() {
-            // A node closes a connection that was idle for a minute.
+            // Use a new connection, because a node closes one that was idle for a minute.
             check_control_nodes(&mut client.another().await?).await?;
         }
         Ok(stored)
     }
 
-    /// Returns the shards that have entries on the worker's disk, from the first page of its report that has
-    /// any.
+    /// Returns the shards that have entries on the worker's disk. Stops at the first page of the worker's
+    /// report that lists such a shard.
     async fn stored(worker: &WorkerHandle) -> Result<Self, Trouble> {
         let (mut stored, mut after) = (Self::default(), None);
         for _ in 0..PAGES_MAX {
