@@ -2,7 +2,7 @@
 //!
 //! Names are fully validated here, so a [`DnsName`] can be passed to a resolver or to TLS without further
 //! checks. A name that looks numeric but is not an IPv4 address (`10.0.0.256`, `1.2.3`) is rejected instead
-//! of looked up, because some resolvers interpret it as an unintended address.
+//! of looked up, because some resolvers would turn it into an address that the user did not intend.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};

@@ -1,4 +1,5 @@
-//! Node identity: the stable name, the current boot, and the fence that a worker issues.
+//! Node identity: the stable name, the current run of the node's process (a *boot*), and the fencing token
+//! that a worker issues.
 //!
 //! A name survives restarts and a generation does not. Together they identify one boot. Placement uses only
 //! names, so a restart moves nothing. State that must not survive a restart is tagged with the generation.
@@ -180,7 +181,8 @@ impl fmt::Debug for NodeId {
     }
 }
 
-/// A number that increases each time a node starts. Together with the [`NodeId`], it identifies one boot.
+/// A number that increases each time a node starts. Together with the [`NodeId`], it identifies one run of
+/// the node (a *boot*).
 ///
 /// The upper 48 bits are Unix milliseconds, or the last stored value plus one second if the clock went
 /// backward. The lower 16 bits are random, so that two boots still differ if the stored value was lost.
@@ -188,11 +190,12 @@ impl fmt::Debug for NodeId {
 pub struct Generation(u64);
 
 impl Generation {
-    /// The milliseconds added to the previous boot's time if the clock went backward. The step leaves space
-    /// for the previous boot's event numbers, 1,000 per millisecond.
+    /// The milliseconds added to the previous run's start time if the clock went backward. Event numbers
+    /// advance by 1,000 per millisecond of start time, so this step keeps the new run's event numbers above
+    /// those of the previous run.
     const STEP_MS: u64 = 1_000;
 
-    /// Returns the generation of a boot that starts at `unix_ms`, given the `last` stored generation.
+    /// Returns the generation for a node that starts at `unix_ms`, given the `last` stored generation.
     #[must_use]
     pub fn next(unix_ms: u64, last: Option<Generation>, random: u16) -> Self {
         let last_ms = last.map_or(0, Generation::unix_ms);
@@ -208,8 +211,8 @@ impl Generation {
         Self(self.0.saturating_add(1))
     }
 
-    /// Returns the boot's start time in milliseconds since the Unix epoch. The value is later than the real
-    /// start if the clock went backward, because it must exceed that of the previously stored boot.
+    /// Returns the node's start time in milliseconds since the Unix epoch. If the clock went backward, the
+    /// value is later than the real start, because it must exceed the start time of the previous run.
     #[must_use]
     pub fn unix_ms(self) -> u64 {
         self.0 >> 16
@@ -249,10 +252,10 @@ impl fmt::Display for Boot {
     }
 }
 
-/// A fencing token that a worker issues each time it accepts a proxy. Every frame that causes work carries
-/// it.
+/// A fencing token that a worker issues each time it accepts a proxy (its representative on a control node).
+/// Every frame that causes work carries the token.
 ///
-/// Only the worker issues fences, and it never issues the same one twice within a boot.
+/// Only the worker issues these tokens, and it never issues the same one twice within one run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Default)]
 pub struct Fence(pub u64);
 

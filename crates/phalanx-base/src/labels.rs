@@ -95,8 +95,9 @@ impl Labels {
     /// carry this label: the scheduler adds it for a single placement decision.
     pub const NEAR: &str = "phalanx.near";
 
-    /// The label key that the selector of a job with health checks excludes. Workers never carry this label:
-    /// the scheduler derives it from whether a worker supports such checks.
+    /// The label key that marks a worker as unable to run health checks. The selector of a job with health
+    /// checks excludes this key. Workers never carry the label themselves: the scheduler derives it from what
+    /// a worker supports.
     pub const UNCHECKED: &str = "phalanx.unchecked";
 
     /// Returns all items in insertion order.

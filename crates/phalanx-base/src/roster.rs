@@ -43,8 +43,8 @@ impl RosterEntry {
     pub const WEIGHT_MAX: u16 = 64;
 }
 
-/// The sum of the versions of a roster's entries. The sum grows with every update, so of two views with a
-/// shared history, the one with the greater version is never older.
+/// The sum of the versions of a roster's entries. The sum grows with every update. If two views share a
+/// history, the one with the greater sum is therefore never the older one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Default)]
 pub struct RosterVersion(pub u64);
 

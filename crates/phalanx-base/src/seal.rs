@@ -3,9 +3,9 @@
 /// The length in bytes of a seal, which is an Ed25519 signature.
 pub const SEAL_BYTES: usize = 64;
 
-/// Signs and verifies messages that control nodes send without a link, such as discovery beacons. A node with
-/// a cluster credential can distinguish them from an unauthenticated peer's. A worker's credential can verify
-/// a seal but cannot create one.
+/// Signs and verifies messages that control nodes send without a link, such as discovery beacons. The
+/// signature is called a *seal*. It lets a node with a cluster credential tell these messages from those of
+/// an unauthenticated peer. A worker's credential can verify a seal but cannot create one.
 ///
 /// A seal proves who wrote a message but not when, so a sealed message can be replayed.
 pub trait ClusterSeal: Send + Sync + 'static {

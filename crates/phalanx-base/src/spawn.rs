@@ -10,8 +10,8 @@ pub type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Threads {
-    /// The number of times that application code blocked the framework's thread and a relief thread took
-    /// over.
+    /// The number of times that another thread took over the framework's work because application code
+    /// blocked the framework's thread.
     pub reliefs: u64,
     /// The number of spare threads started because application code blocked the others.
     pub spare: u64,

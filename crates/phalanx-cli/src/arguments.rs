@@ -113,7 +113,8 @@ pub(crate) enum Command {
     Completion(completion::Arguments),
 }
 
-/// The flag whose value is optional, so that the argument after it may be a positional argument instead.
+/// The `--wait` flag. Its value is optional, so the next argument can be either its value or a positional
+/// argument.
 const WAIT: &str = "--wait";
 
 /// Parses the command line. Accepts `--wait 30s` as well as `--wait=30s`, unless the command needs that

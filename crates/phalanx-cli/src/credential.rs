@@ -115,8 +115,8 @@ fn read(source: &mut impl Read) -> Result<Zeroizing<String>, String> {
     }
 }
 
-/// Reads the cluster's secret. A file given as a flag takes precedence over `PHALANX_SECRET`, which takes
-/// precedence over a file given in any other way.
+/// Reads the cluster's secret from the first source that is set: a file given as a flag, then
+/// `PHALANX_SECRET`, then a file given in any other way.
 pub(crate) fn secret_text(file: Option<&Path>, is_flag: bool) -> Result<Option<SecretText>, Failure> {
     let read_file = || file.map(SecretText::from_file).transpose();
     if is_flag {

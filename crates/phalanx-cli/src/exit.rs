@@ -86,8 +86,8 @@ impl Failure {
         ExitCode::from(self.exit.number())
     }
 
-    /// Returns whether the exit code is final: that of a remote program, or 0 after its output pipe was
-    /// closed.
+    /// Returns whether the exit code must not be replaced: it is a remote program's code, or 0 because the
+    /// output pipe was closed.
     #[cfg(any(feature = "process", feature = "docker"))]
     pub(crate) fn is_program_exit(&self) -> bool {
         matches!(self.exit, Exit::Program(_) | Exit::BrokenPipe)

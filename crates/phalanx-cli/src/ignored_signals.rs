@@ -1,5 +1,5 @@
-//! Detects the signals that this process was started with ignored, as `nohup` and shells arrange for
-//! background jobs.
+//! Detects the signals that were already ignored when this process started, for example under `nohup` or in a
+//! shell's background job.
 
 use tokio::signal::unix::SignalKind;
 

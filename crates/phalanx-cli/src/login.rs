@@ -19,7 +19,7 @@ const FILE_MODE: u32 = 0o600;
 /// UTF-16.
 const FILE_BYTES_MAX: u64 = 64 << 10;
 
-/// Number of days before a certificate expires from which its user is warned.
+/// The user is warned if their certificate expires within this many days.
 const WARN_DAYS: u64 = 7;
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 

@@ -30,8 +30,8 @@ const END_MINUTE: u64 = u64::MAX / 60_000 + 1;
 /// The maximum number of entries compared in one batch, unless a single minute has more.
 const BATCH_ENTRIES_MAX: u64 = 50_000;
 
-/// Limits on the entries in one minute of a shard, and on the sums of one replica. A reply that exceeds them
-/// is rejected as invalid.
+/// The maximum number of entries in one minute of a shard. A reply that exceeds this, or `REPLICA_SUMS_MAX`
+/// sums for one replica, is rejected as invalid.
 const ENTRIES_MAX: usize = 1 << 20;
 const REPLICA_SUMS_MAX: usize = 1 << 17;
 
@@ -51,7 +51,8 @@ fn runs(minutes: &[(u64, u64)]) -> Vec<(u64, u64)> {
     runs
 }
 
-/// Asks a worker whether its replica of a shard is filling.
+/// Asks a worker whether its replica of a shard is filling, that is, still being populated from the other
+/// replicas.
 ///
 /// # Errors
 /// [`NoAnswer`] if the worker is unreachable.
@@ -100,8 +101,8 @@ impl Comparison {
     }
 
     /// Copies the entries that the receiver lacks from the source. Both workers persist the replica set
-    /// first, so that neither accepts a write that it does not allow. If the future is dropped, some entries
-    /// may already be copied.
+    /// first, so that neither accepts a write that this replica set forbids. If the future is dropped, some
+    /// entries may already be copied.
     ///
     /// # Errors
     /// [`NoAnswer`] if either worker fails; the entries copied so far remain. An object that is damaged at
@@ -172,8 +173,8 @@ impl Comparison {
                 return Err(NoAnswer::Unexpected);
             };
             if known.places.number != self.shard_config.places.number {
-                // Another repair coordinator has changed the replica set. This one learns of it from the next
-                // report.
+                // Another repair coordinator has changed the replica set. This coordinator learns of the
+                // change from the next worker report.
                 return Err(NoAnswer::Copy(CopyError::Busy));
             }
             if page.iter().any(|sum| sum.minute >= end) || sums.len() > REPLICA_SUMS_MAX {
@@ -242,7 +243,8 @@ impl Comparison {
         while let Some(first) = left.first() {
             let names = left.iter().take(batch).map(|(name, _)| (name.clone(), None)).collect();
             let found = match self.read(&self.from, names).await {
-                // One damaged object fails the whole request, so the batch is halved until it is found.
+                // One damaged object fails the whole request, so halve the batch until that object is
+                // isolated.
                 Err(NoAnswer::Copy(error)) if error.is_damaged() => {
                     batch = batch.min(left.len()) / 2;
                     if batch == 0 {

@@ -31,7 +31,8 @@ pub struct KnownSet {
 }
 
 impl KnownSet {
-    /// Returns the configuration of a shard: its replica set, floor and retention.
+    /// Returns the configuration of a shard: its replica set, floor (the time at which the set was last
+    /// removed) and retention.
     #[must_use]
     pub fn orders(&self, shard: Part) -> Orders {
         self.parts.get(usize::from(shard.number())).cloned().unwrap_or_default()

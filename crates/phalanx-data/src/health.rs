@@ -54,8 +54,9 @@ pub struct ReplicaHealth {
 pub struct OrphanedSet {
     /// The set's name.
     pub set: SetName,
-    /// The size of the largest replica set, and the retention and removal time that the workers remember. The other settings have
-    /// their defaults. The configured replica count may have been higher, and the retention may be obsolete.
+    /// The policy as far as the workers know it: the replica count is the size of the largest replica set,
+    /// and the retention and removal time are those that the workers remember. The other settings have their
+    /// defaults. The configured replica count may have been higher, and the retention may be obsolete.
     pub policy: Policy,
     /// The number of objects, each counted once.
     pub objects: u64,

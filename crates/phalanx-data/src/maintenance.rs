@@ -1,8 +1,8 @@
 //! Maintenance requests to a worker's replica store: replica states, quarantine and verification.
 //!
-//! Applications that embed a worker register only the job class [`Copies`](crate::Copies), whose messages are
-//! frozen. A maintenance request is therefore encoded as a tombstone with content. No valid write looks like
-//! that, so an earlier version rejects it and changes nothing.
+//! Applications that embed a worker register only the job class [`Copies`](crate::Copies), whose messages
+//! cannot be extended. A maintenance request is therefore encoded as the write of a tombstone that has
+//! content. No valid write looks like that, so a worker of an earlier version rejects it and changes nothing.
 
 use bytes::Bytes;
 use phalanx_base::NodeId;
@@ -37,7 +37,8 @@ pub enum Request {
         /// `true` makes the replicas in sync, `false` makes them filling.
         filled: bool,
     },
-    /// Starts a fill. The store forgets the token when the replica loses data or the process ends.
+    /// Starts filling a replica from the others. The store remembers the token until the replica loses data
+    /// or the process ends.
     BeginFill {
         /// The shard whose replica is filled.
         of: PartOf,

@@ -1,9 +1,9 @@
 //! Carries a replica's status inside a [`CopyQuestion::Read`], so that a read learns in one round trip whether to trust the answer.
 //!
-//! A probe asks for the version with a reserved digest, which no content has. Workers older than 0.1.13
-//! answer that there is no such version. Newer ones answer with the status in place of the content, and
-//! thereby promise to verify bytes before they send them. The timestamp of the answer's entry is the worker's
-//! time.
+//! A probe asks for the object version with a reserved digest, which no real content has. Workers older than
+//! 0.1.13 answer that there is no such version. Newer ones return the status in place of the content; such an
+//! answer also shows that the worker verifies bytes before it sends them. The timestamp of the returned entry
+//! is the worker's time.
 //!
 //! [`CopyQuestion::Read`]: crate::wire::CopyQuestion::Read
 

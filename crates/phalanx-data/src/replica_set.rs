@@ -59,8 +59,9 @@ pub enum ReplicaState {
     InSync,
 }
 
-/// A shard's configuration: its replica set, floor and retention. Writes and repair requests carry it, so
-/// workers learn the newest replica set even if the metadata lags.
+/// A shard's configuration: its replica set, floor (the time at which the set was last removed) and
+/// retention. Writes and repair requests carry it, so workers learn the newest replica set even if the
+/// metadata lags.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Orders {
     /// The shard's replica set.

@@ -1,8 +1,8 @@
 //! Raises the agent's open-file limit. Each MQTT client and each worker connected over TCP uses one file
 //! descriptor.
 
-/// The target open-file limit, which matches the systemd units that ship with Phalanx. A higher limit is the
-/// operator's decision, because the programs of jobs inherit it.
+/// The target open-file limit, which matches the systemd units that ship with Phalanx. The agent does not go
+/// higher on its own, because the programs that it starts inherit the limit.
 const OPEN_FILES: u64 = 65_536;
 
 /// Raises the soft open-file limit to `OPEN_FILES`, or to the hard limit if that is lower. Shells and

@@ -102,8 +102,8 @@ fn error_response(code: StatusCode, message: &str) -> Response {
     with_close((code, message.to_owned() + "\n"))
 }
 
-/// Adds `Connection: close` to a response. The listener accepts few connections, and a scraper would keep one
-/// open per node.
+/// Adds `Connection: close` to a response, because the listener accepts few connections and a scraper would
+/// otherwise keep one open per node.
 fn with_close(response: impl IntoResponse) -> Response {
     ([(header::CONNECTION, "close")], response).into_response()
 }

@@ -50,7 +50,8 @@ enum ShutdownReason {
     GaveUp(String),
     /// The node stopped on its own.
     NodeStopped,
-    /// One of the agent's tasks panicked, and the node would keep running without it.
+    /// One of the agent's tasks panicked. The agent shuts down, because the node would otherwise keep running
+    /// without that task.
     Panicked,
 }
 

@@ -188,8 +188,8 @@ impl Node {
     }
 }
 
-/// Returns whether a stopped node's events show that it was removed from the cluster. The stream ends because
-/// the node has stopped.
+/// Returns whether a stopped node's events show that it was removed from the cluster. Reading them
+/// terminates, because the event stream of a stopped node ends.
 async fn was_expelled(mut events: ClusterEvents) -> bool {
     while let Some(event) = events.next().await {
         if event == ClusterEvent::Member(MemberEvent::Expelled) {
@@ -229,9 +229,10 @@ async fn environment(settings: &Settings) -> Result<Environment, Failure> {
 
 /// Opens the node's store.
 ///
-/// A worker moves a damaged store aside: it can find its control node without the store, and its tasks have
-/// their own directories. A control node refuses to start instead. It may hold the only copy of the cluster's
-/// jobs, so an operator must decide whether to discard the store or restore a backup.
+/// A worker moves a damaged store aside and starts anyway, because it can find its control node without the
+/// store, and its tasks have their own directories. A control node with a damaged store refuses to start: the
+/// store may be the only copy of the cluster's jobs, so an operator must decide whether to discard it or
+/// restore a backup.
 fn open_store(path: &Path, role: Role) -> Result<FileStore, StoreError> {
     if role == Role::Control {
         return FileStore::open(path);

@@ -1,9 +1,9 @@
 //! Reloads the agent's configuration on SIGHUP. Settings that can change at run time take effect, and the log
 //! names the changed settings that need a restart.
 //!
-//! SIGHUP also signals that the terminal was closed. An agent started from a terminal then exits, like other
-//! programs, unless it was started with the signal ignored, for example by `nohup`. Such an agent still
-//! reloads.
+//! SIGHUP also signals that the terminal was closed. In that case an agent that was started from the terminal
+//! exits, like other programs. An agent that was started with SIGHUP ignored, for example by `nohup`, does
+//! not exit, and still reloads on the signal.
 
 use std::fs::File;
 use std::future::pending;

@@ -14,7 +14,7 @@ use tokio::time::sleep;
 
 use crate::output::escape;
 
-/// How often a stopping agent extends its stop timeout, and by how many microseconds.
+/// How often a stopping agent extends its stop timeout. Each extension is `EXTENSION_USEC` microseconds.
 const EXTENSION_INTERVAL: Duration = Duration::from_secs(5);
 const EXTENSION_USEC: u32 = 30_000_000;
 
@@ -45,8 +45,9 @@ pub(super) fn stopping(reason: &str) {
     notify(&[NotifyState::Stopping, NotifyState::Status(&escape::line(reason))]);
 }
 
-/// Keeps extending `TimeoutStopSec`, which a job's `stop-grace` may exceed. Each step of a shutdown has its own time limit, and an agent
-/// that hangs altogether stops asking.
+/// Keeps extending the service's stop timeout, because a job's `stop-grace` may exceed `TimeoutStopSec`. The
+/// shutdown is still bounded: each of its steps has its own time limit, and an agent that hangs completely
+/// sends no more extensions.
 pub(super) async fn extend_stop_timeout() -> Infallible {
     loop {
         sleep(EXTENSION_INTERVAL).await;

@@ -76,8 +76,9 @@ impl Arguments {
             never = follow_size(terminal.as_mut(), &program) => match never {},
         };
         write_exit(&mut writer, exit)?;
-        // The task holds its slot until the worker has the receipt for the output, which is lost if this
-        // process exits too early. The exit status is already known, so errors are ignored here.
+        // Wait for the task to end. The task holds its slot until the worker receives the acknowledgement of
+        // the output, which is lost if this process exits too early. Errors are ignored, because the exit
+        // status is already known.
         tokio::select! {
             biased;
             _ = timeout(TASK_END_TIMEOUT, program.finished()) => {}

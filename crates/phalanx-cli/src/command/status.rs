@@ -84,7 +84,8 @@ fn text(status: &Status, width: Option<usize>) -> String {
         format!("cluster  {}", status.cluster),
         format!("node     {} ({role}, {})", status.node, status.version),
         format!("address  {}", status.listen),
-        // A worker's explanation begins with its own status, which is usually `ready`.
+        // Strip the leading `ready: `, because a worker's explanation begins with its own status, which is
+        // usually `ready`.
         format!("state    {state}: {}", status.explanation.trim_start_matches("ready: ")),
     ];
     let tables = match &status.part {

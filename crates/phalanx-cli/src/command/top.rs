@@ -148,7 +148,7 @@ fn to_json(nodes: &Nodes, missing: &[MissingNode]) -> Value {
             "node": missing.node.as_str(),
             "status": forms::word(NodeStatus::NotConnected),
             "owner": missing.owner.as_str(),
-            // No task is known to be running there, so report 0 to keep sums correct.
+            // No task is known to be running on a missing worker, so report 0 to keep sums correct.
             "tasks": 0,
             "usage": forms::usage(&Usage::default()),
             "since": forms::time(missing.since_unix_ms),

@@ -395,7 +395,7 @@ pub(crate) const KEYS: &[Key] = &[
         "drivers.wasm.turn-time",
         "DURATION",
         Some("500ms"),
-        "Time limit of a call, or of one turn of a task",
+        "Time limit of a call, or of a task's execution between two waits for a command",
     ),
     one("drivers.wasm.task-time", "DURATION", Some("1h"), "Total time limit of a task"),
     one("drivers.wasm.calls-max", "NUMBER", Some("8"), "Maximum number of concurrent calls"),

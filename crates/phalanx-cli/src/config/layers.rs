@@ -142,9 +142,9 @@ impl Layers {
 }
 
 impl Layers {
-    /// Returns a warning if an environment variable that client commands share overrides the file. For
-    /// `socket`, it warns even if the file does not set it, because the default path depends on the file's
-    /// settings.
+    /// Returns a warning if an environment variable that client commands also read overrides the file. For
+    /// `socket`, warns even if the file does not set that key, because the default socket path depends on the
+    /// file's other settings.
     fn override_warning(&self, key: &Key, values: &[String]) -> Option<String> {
         let file = self.file.as_ref().filter(|_| SHARED_WITH_CLIENT.contains(&key.name))?;
         let before = self.given(key.name).filter(|given| matches!(given.origin, Origin::File(_)));

@@ -3,9 +3,9 @@
 //! A failed write never ends the process. A line that cannot be written, because the disk is full or the pipe
 //! is closed, is dropped. For that reason this crate avoids `eprintln!`, which would panic.
 //!
-//! Client commands block on a slow reader, like other programs. The agent must not, because its log's reader
-//! may be stuck and a full pipe blocks. Its lines therefore go into a bounded buffer, which a dedicated
-//! thread writes out. Lines that do not fit are counted, and a note in their place reports the count.
+//! Client commands block on a slow reader, like other programs. The agent must not block, even if its log's
+//! reader is stuck and the pipe is full. Its lines therefore go into a bounded buffer, which a dedicated
+//! thread writes out. Lines that do not fit are dropped, and a note in their place reports how many.
 //!
 //! `tracing-appender` has a similar writer. It is not used because its bound counts lines regardless of their
 //! length, it does not report dropped lines in the log, and it calls `println!` on shutdown if its reader is
@@ -69,8 +69,8 @@ pub(crate) fn print_progress(message: &str, is_last: bool) {
 
 /// Prints clap's error for an invalid command line, or the help or version text that was requested.
 pub(crate) fn print_usage_error(error: &clap::Error) {
-    // Clap's colors cannot be distinguished from escape sequences in the arguments that it quotes, so print
-    // without colors if there are any.
+    // Clap quotes the user's arguments, and escape sequences in them cannot be distinguished from clap's own
+    // colors. If the uncolored message contains any, print that version, escaped.
     let plain = Arguments::command().styles(Styles::plain()).try_get_matches().err();
     let plain = plain.map(|error| error.render().ansi().to_string()).unwrap_or_default();
     match escape::text(&plain) {
@@ -289,7 +289,7 @@ mod tests {
     fn stuck_reader_does_not_block_and_dropped_lines_are_counted() {
         let (reader, writer) = pipe().unwrap();
         let mut log = Log::start(writer, false).unwrap();
-        // Several times the combined capacity of the pipe, the write in progress and the buffer.
+        // Write several times as much as the pipe, the write in progress and the buffer can hold together.
         let count = 4 * BUFFER_BYTES_MAX / 1_024;
         for number in 0..count {
             log.write_all(&long(number)).unwrap();

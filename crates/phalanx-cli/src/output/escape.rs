@@ -79,9 +79,9 @@ pub(crate) fn lines(lines: impl IntoIterator<Item = impl AsRef<str>>) -> String 
     lines.into_iter().map(|text| escaped(text.as_ref())).collect()
 }
 
-/// Escapes a log event that `tracing` has formatted, and preserves its colors; `tracing` has already escaped
-/// the color sequences in untrusted text. Continuation lines are indented, so that they cannot pass for
-/// another event.
+/// Escapes a log event that `tracing` has formatted. Its colors are preserved, which is safe because
+/// `tracing` has already escaped the color sequences in untrusted text. Continuation lines are indented, so
+/// that they cannot pass for another event.
 pub(super) fn event(event: &str) -> Cow<'_, str> {
     let (event_text, end) = event.strip_suffix('\n').map_or((event, ""), |text| (text, "\n"));
     if !event_text.chars().any(needs_escape) {
@@ -123,8 +123,8 @@ pub(super) fn json(json: String) -> String {
     let mut escaped = String::with_capacity(json.len());
     for character in json.chars() {
         if must_escape(character) {
-            // The serializer has escaped the other control characters. Each remaining one is a single UTF-16
-            // unit inside a string.
+            // The serializer has already escaped some control characters. Those that remain occur only inside
+            // strings and are single UTF-16 units, so one `\u` escape is enough.
             let _ = write!(escaped, "\\u{:04x}", u32::from(character));
         } else {
             escaped.push(character);

@@ -25,8 +25,8 @@ impl Table {
         Self { header: header.to_vec(), priorities, is_untruncated: false, rows: Vec::new() }
     }
 
-    /// Marks key columns, most important first: the names that users copy into other commands, and states.
-    /// They stay complete as long as any less important column is shown.
+    /// Marks the key columns, most important first. Key columns hold states, or names that users copy into
+    /// other commands. They are not truncated as long as any less important column is shown.
     pub(crate) fn key_columns(self, columns: &[&str]) -> Self {
         self.prioritize(columns, Priority::Key)
     }

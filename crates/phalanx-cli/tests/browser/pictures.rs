@@ -14,7 +14,7 @@ use crate::shop::{dashboard, run, worker};
 /// The maximum size of a screenshot, so that the guide loads quickly.
 const BYTES_MAX: usize = 60_000;
 
-/// The range of screenshot heights, in pixels. Longer pages are cropped.
+/// The minimum height of a screenshot, in pixels. Pages longer than `HEIGHT_MAX` are cropped.
 const HEIGHT_MIN: u32 = 520;
 const HEIGHT_MAX: u32 = 900;
 

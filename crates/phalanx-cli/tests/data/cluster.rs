@@ -129,7 +129,7 @@ impl Cluster {
         assert_eq!(wrong, Vec::<String>::new(), "{shown:#}");
     }
 
-    /// Waits until every shard is fully replicated and no worker still has a replica to give up.
+    /// Waits until every shard is fully replicated and no worker still holds a replica that is moving away.
     fn wait_until_replicated(&self) -> Value {
         let begun = Instant::now();
         loop {

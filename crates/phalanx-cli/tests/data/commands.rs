@@ -121,7 +121,8 @@ fn a_forced_drain_fails_while_replicas_cannot_move() {
     assert!(stopped.err.contains("drain it before you remove its machine"), "{stopped:?}");
     assert_eq!(control.cli(&["data", "get", "results/one"]).exits_with(0).out, "work");
 
-    // A control node that has lost its metadata does not know about the replica, but the worker does.
+    // The drain must also fail if the control node has lost its metadata, because the worker still knows
+    // about its replica.
     let listen = control.listen();
     drop(control);
     let stateless = ["agent", "--cluster", "media", "--node", "control", "--secret-file", "secret"];

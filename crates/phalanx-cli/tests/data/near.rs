@@ -180,7 +180,7 @@ fn job_runs_on_a_worker_that_holds_its_object() {
     };
     let task = running(&cluster);
     let node = task["node"].as_str().unwrap().to_owned();
-    // The program is not kept across restarts, so a new attempt starts, and it must get the object too.
+    // The program is not kept across restarts, so a new attempt starts. That attempt must get the object too.
     cluster.restart(&node);
     running(&cluster);
 }

@@ -155,7 +155,8 @@ fn copy_fails_over_when_its_control_node_is_killed() {
     });
     assert!(has_begun, "the copy never transferred a quarter of the file");
     second.signal(Signal::KILL);
-    // The test's timeout is half as long as a copy waits for an unreachable worker.
+    // This wait times out in half the time that a copy waits for an unreachable worker, so the copy must fail
+    // over without that wait.
     eventually("the copy finishes", || copying.child().try_wait().unwrap());
     let output = copying.wait();
     assert_eq!(output.err.matches(RESUMING).count(), 1, "{output:?}");

@@ -11,8 +11,8 @@ use crate::agents::{TestEnv, eventually};
 use crate::terminals::Screen;
 use crate::workers::{Cluster, via_control};
 
-/// Text that sets the window title, clears the screen, returns the cursor, erases a character, reverses the
-/// text direction, and contains C1 controls. `ESCAPED` is its safe form.
+/// Text with control sequences that set the window title, clear the screen, return the cursor, erase a
+/// character and reverse the text direction, plus C1 controls. `ESCAPED` is the same text after escaping.
 const HOSTILE: &str = "\u{1b}]0;title\u{7}\u{1b}[2J\rx\u{8}\u{202e}\u{85}\u{9b}31m";
 const ESCAPED: &str = r"\u{1b}]0;title\u{7}\u{1b}[2J\rx\u{8}\u{202e}\u{85}\u{9b}31m";
 

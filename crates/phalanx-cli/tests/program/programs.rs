@@ -270,7 +270,8 @@ fn kept_program_survives_an_agent_restart() {
     assert!(result.err.contains("exit code 6"), "{result:?}");
 }
 
-/// Reads the log of a program whose output exceeds the log's size limit.
+/// If a program's output exceeds the log's size limit, `task logs` prints what is left and reports the
+/// dropped bytes.
 #[test]
 fn dropped_log_output_is_reported() {
     let env = TestEnv::new();
@@ -285,8 +286,8 @@ fn dropped_log_output_is_reported() {
     assert!(result.out.len() > 1 << 20, "{}", result.out.len());
 }
 
-/// `exec` fails immediately, because its program dies with the agent. Following a kept program's log resumes
-/// after the agent restarts.
+/// When the agent is killed, `exec` fails immediately, because its program dies with the agent. Following the
+/// log of a program started with `--keep` resumes after the agent restarts.
 #[test]
 fn output_readers_report_a_killed_agent() {
     let env = TestEnv::new();

@@ -17,7 +17,7 @@ use crate::agents::{Agent, TestEnv, within};
 const CONTROLS: [&str; 3] = ["control-1", "control-2", "control-3"];
 const WORKERS: [&str; 5] = ["worker-1", "worker-2", "worker-3", "worker-4", "worker-5"];
 
-/// The job's number of instances, and how many of them may move at a time.
+/// The job's number of instances, of which `MAX_PARALLEL` may move at a time.
 const COUNT: usize = 8;
 const MAX_PARALLEL: usize = 1;
 

@@ -233,7 +233,8 @@ fn invalid_secret_file_leaves_the_current_secrets_in_place() {
     status().exits_with(0);
 }
 
-/// Fixing the file changes neither its size, its modification time nor its inode, as with `chown`.
+/// The agent must load a repaired secret file even if the repair changes neither its size, its modification
+/// time nor its inode, as with `chown`.
 #[test]
 fn a_file_that_could_not_be_read_is_retried() {
     let env = TestEnv::new();

@@ -66,8 +66,8 @@ impl WriteBatcher {
             MapEntry::Occupied(queue) => {
                 let queue = queue.into_mut();
                 queue.push_back(queued);
-                // Drop the writes that nobody waits for, since other replicas have acknowledged them. A slow
-                // replica gets them through repair.
+                // Drop the writes that nobody waits for, since other replicas have acknowledged them. This
+                // slow replica will get them through repair.
                 if queue.iter().map(sent_bytes).sum::<usize>() > CONTENT_BYTES_MAX {
                     queue.retain(|queued| !queued.reply.is_closed());
                 }

@@ -20,8 +20,8 @@ use crate::shard::{PARTS, Part};
 /// The fewest names in a page.
 const PAGE_NAMES_MIN: u32 = 16;
 
-/// The timeout of each attempt to fetch pages. The first is short, so that a worker that freezes in mid-list costs little: the survey
-/// before the next attempt does without it.
+/// The timeout of each attempt to fetch pages. The first is short, so that a worker that freezes during a
+/// listing causes little delay. The next attempt chooses its replicas again, without that worker.
 const ATTEMPT_TIMEOUTS: [Duration; 4] =
     [Duration::from_secs(1), Duration::from_secs(30), Duration::from_secs(30), Duration::from_secs(30)];
 
@@ -83,7 +83,8 @@ impl Listing {
     /// Fetches smaller pages, for a caller that will read only about `count` objects.
     #[must_use]
     pub fn expecting(mut self, count: usize) -> Self {
-        // Twice a shard's share, since names are not spread evenly.
+        // Request twice a shard's average share of `count`, since names are not spread evenly over the
+        // shards.
         let share = u32::try_from(count / usize::from(PARTS) * 2).unwrap_or(u32::MAX);
         self.page_names = share.clamp(PAGE_NAMES_MIN, PAGE_NAMES_MAX);
         self
@@ -201,8 +202,8 @@ impl Listing {
         }
         let pages = join_all(pages).await;
 
-        // A page does not include its replica's state, so check it again: a replica that was emptied or
-        // released since the survey lists nothing.
+        // A page does not include its replica's state, so check the state again. A replica that was emptied
+        // or released since the last check returns an empty page.
         let listed: BTreeSet<NodeId> = sources.iter().flatten().map(|source| source.worker.clone()).collect();
         let request = |worker: NodeId| async move {
             let status =

@@ -64,8 +64,8 @@ pub(super) struct Located {
     pub(super) may_be_stale: bool,
 }
 
-/// Returns the newest entry in the answers. Ignores entries up to the floor: they belong to a removed set,
-/// and workers delete them lazily.
+/// Returns the newest entry in the answers. Ignores entries up to the floor (the time at which the set was
+/// last removed), which workers delete lazily.
 fn newest(replies: &Replies<ReplicaEntry>, shard_config: &Orders) -> Option<Entry> {
     replies
         .answers
@@ -90,7 +90,8 @@ impl DataSet {
         let replies = loop {
             let is_enough = |replies: &Replies<ReplicaEntry>| match newest(replies, &quorum.shard_config) {
                 Some(entry) if !replies.answers.values().any(|answer| answer.can_serve(entry)) => false,
-                // A version never changes, so any replica will do. But each replica may have kept other versions.
+                // For a specific version, one replica that has it is enough, because a version never changes.
+                // Until one is found, keep waiting, because each replica may have kept different versions.
                 found if digest.is_some() => found.is_some(),
                 _ => quorum.is_met(replies, state),
             };
@@ -184,8 +185,8 @@ impl DataSet {
         })
     }
 
-    /// Finds out which version of an object is damaged at a replica. That entry must still count, or an older
-    /// version elsewhere would be mistaken for the newest.
+    /// Finds out which version of an object is damaged at a replica. The damaged version must still count in
+    /// the lookup, or an older version elsewhere would be mistaken for the newest.
     async fn damaged_entry(
         &self,
         worker: &NodeId,
@@ -256,7 +257,8 @@ impl DataSet {
             replies.answers.into_values().flatten().filter(|one| one.entry.stamp > shard_config.floor)
         {
             let known = versions.entry(version.entry).or_insert(version);
-            // A replica that is behind does not know yet that the version was replaced.
+            // Keep the latest replacement time, because a replica that is behind does not know yet that the
+            // version was replaced.
             known.former_since_ms = known.former_since_ms.max(version.former_since_ms);
         }
         if versions.is_empty() {

@@ -31,8 +31,8 @@ pub(super) struct Page {
     pub(super) resume_after: Option<ObjectName>,
 }
 
-/// Chooses the replicas to list. Replicas with equal sums have equal entries, so one represents them all, and
-/// usually only one is listed.
+/// Chooses the replicas to list. Replicas with equal checksums have equal entries, so only one of them is
+/// listed. Usually that leaves a single replica.
 pub(super) fn sources(view: &ShardView) -> Vec<Replica> {
     let mut replicas = view.replicas.clone();
     if phalanx_base::planted!("data-list-one-replica") {
@@ -57,7 +57,8 @@ impl DataSet {
         let lists: Vec<_> =
             sources.iter().map(|source| self.list_replica(&source.worker, &shard_id, request)).collect();
         let mut lists = try_join_all(lists).await?;
-        // Beyond the end of the shortest full page, some replica's entries are still unknown.
+        // The merged page must end where the earliest full page ends, because that replica's later entries
+        // are still unknown.
         let full = lists.iter().filter(|list| list.len() >= request.count as usize);
         let resume_after = full.filter_map(|list| list.last()).map(|(name, _)| name).min().cloned();
         let entries = match lists.len() {

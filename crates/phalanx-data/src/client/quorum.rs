@@ -22,7 +22,8 @@ pub(super) struct Replies<T> {
     pub(super) failures: BTreeMap<NodeId, String>,
 }
 
-/// Sends a request to all workers at once. Returns when all have replied, or when `linger` ends, which starts once `is_enough` holds.
+/// Sends a request to all workers at once, and returns when all have replied. Once `is_enough` holds, waits
+/// for the remaining replies only until `linger` completes.
 pub(super) async fn gather<T, E: Display, F: Future<Output = Result<T, E>>>(
     workers: Vec<NodeId>,
     mut request: impl FnMut(NodeId) -> F,
@@ -74,7 +75,8 @@ impl Quorum {
         self.shard_config.places.number != before
     }
 
-    /// Whether the answers together contain every acknowledged write: too few replicas are left out to have acknowledged one by themselves.
+    /// Whether the answers form a read quorum, and so contain every acknowledged write. That is the case if
+    /// the replicas without a usable answer are too few to have acknowledged a write by themselves.
     pub(super) fn is_met<T>(&self, replies: &Replies<T>, state: impl Fn(&T) -> ReplicaState) -> bool {
         let replica_set = &self.shard_config.places;
         let has_answered = |worker: &NodeId| replies.answers.contains_key(worker);
@@ -88,7 +90,8 @@ impl Quorum {
             None => false,
         };
         let missing = replica_set.present.len() - replica_set.present.iter().filter(counts).count();
-        // During a move, a former replica has the older writes and the filling one that replaces it has the newer ones.
+        // During a move, a former replica and the filling replica that replaces it count as one: the former
+        // has the older writes, and the filling one has the newer writes.
         let substitutes = match replica_set.readers().all(has_answered) {
             true => replica_set.former.iter().filter(counts).count(),
             false => 0,

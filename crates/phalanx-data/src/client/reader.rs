@@ -1,4 +1,5 @@
-//! Reads the bytes of an object: verified, and from the next replica at the same offset when one fails.
+//! Reads and verifies the bytes of an object. If a replica fails, the read continues from the next replica at
+//! the same offset.
 
 use std::collections::VecDeque;
 use std::io::Write;
@@ -238,7 +239,7 @@ impl Reading {
     }
 
     /// Starts over at the next replica if the last error was a hash mismatch. Only workers older than 0.1.13
-    /// cause one; newer ones report damage before they send it.
+    /// cause a mismatch, because newer ones report damage instead of sending damaged bytes.
     fn may_retry(&mut self, mismatches_before: usize, wanted: &Range<u64>) -> bool {
         let may_retry = self.mismatches > mismatches_before && self.mismatches < self.holders.len();
         if may_retry {

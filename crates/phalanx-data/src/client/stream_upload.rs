@@ -98,7 +98,8 @@ impl DataSet {
         if replies.answers.is_empty() { Err(write_op.into_error()) } else { Ok(()) }
     }
 
-    /// Sends the stream to all replicas at once. A replica that fails or stalls is left to repair, since the bytes cannot be sent again.
+    /// Sends the stream to all replicas at once. A replica that fails or stalls gets the object later through
+    /// repair, since the stream cannot be read again.
     async fn relay(&self, name: ObjectName, bytes: u64, input: Input<'_>) -> Result<Kept, DataError> {
         let id = u128::from(self.cluster.lot()) << 64 | u128::from(self.cluster.lot());
         let mut write_op = self.begin_large(name, bytes, id).await?;

@@ -1,4 +1,5 @@
-//! The status of all replicas of a set, with one request to each worker. Lists and record queries choose their replicas by it.
+//! Surveys: fetches the status of all replicas of a set, with one request to each worker. Listings and record
+//! queries use the result to choose replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

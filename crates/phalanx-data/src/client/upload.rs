@@ -82,8 +82,9 @@ impl Progress {
         }
     }
 
-    /// Returns once no upload advances any more. A slow replica is worth waiting for, since repair would send it everything again; a
-    /// frozen one is not. The wait grows with the upload, as the final sync does.
+    /// Returns once no upload makes progress any more. A slow replica is worth waiting for, since repair
+    /// would otherwise send it the whole object again, but a frozen replica is not. The allowed pause grows
+    /// with the upload's duration, because the final sync also takes longer for a large upload.
     pub(super) async fn stalled(&self) {
         let wait = (STRAGGLER_WAIT + self.begun.elapsed() / 10).min(STALL_MAX);
         loop {
@@ -171,7 +172,8 @@ impl DataSet {
 
     /// Commits the upload. If a replica has a newer write, retries with a higher timestamp.
     pub(super) async fn commit(&self, write_op: &mut PendingWrite) -> Result<Round, DataError> {
-        // A replica deletes an upload that it refuses, so the timestamp should be high enough at the first try.
+        // Look up the current timestamps first. A replica deletes an upload whose commit it refuses, so the
+        // first attempt should already use a high enough timestamp.
         let current = self
             .current_entries(&write_op.shard_id, &write_op.shard_config, &write_op.sent.name, write_op.needed)
             .await;

@@ -29,7 +29,8 @@ const ROUNDS_MAX: u32 = 8;
 /// How long to wait for each further replica's answer in a round that already has to be repeated.
 const REPEAT_WAIT: Duration = Duration::from_millis(250);
 
-/// How long a write of records is retried while too few replicas store it, and the backoff between attempts.
+/// How long a write of records is retried while too few replicas store it. Attempts are `RECORDS_BACKOFF`
+/// apart.
 const RECORDS_RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 const RECORDS_BACKOFF: Duration = Duration::from_millis(100);
 
@@ -133,13 +134,15 @@ impl DataSet {
 
     pub(super) async fn begin(&self, mut sent: EntrySent) -> Result<PendingWrite, DataError> {
         let (known, shard_id, shard_config) = self.resolve_shard(&sent.name).await?;
-        // The set was removed and created again by a node whose clock is ahead of ours.
+        // Raise the timestamp above the time at which the set was last removed. It can be lower if a node
+        // whose clock is ahead of ours removed the set and created it again.
         if sent.entry.stamp <= shard_config.floor {
             sent.entry.stamp.ms = shard_config.floor.ms.saturating_add(1);
         }
         let needed = known.policy.needed();
-        // A slow clock must not cost an object more than a tenth of its retention. A smaller lag is not
-        // corrected, so that one writer's writes stay in the order of its clock.
+        // If this writer's clock lags the workers' clocks by more than a tenth of the retention period, use
+        // their time, so that the object does not expire early. A smaller lag is not corrected, so that one
+        // writer's writes stay in the order of its own clock.
         if let Some(keep_ms) = shard_config.keep_ms
             && let Some(workers_ms) = self.workers_ms(&shard_id, &shard_config, needed).await
             && workers_ms.saturating_sub(sent.entry.stamp.ms) > keep_ms / 10

@@ -9,8 +9,8 @@ use super::Keeper;
 use crate::policy::Policy;
 use crate::replica_set::Orders;
 
-/// The fraction of its capacity up to which rebalancing may fill a worker, unless the worker that it relieves
-/// is fuller.
+/// Rebalancing may fill a worker up to this fraction of its capacity. It may exceed the fraction if the
+/// worker that gives up the replica is fuller.
 const SHARING_FULLNESS_MAX: f64 = 0.5;
 
 /// Chooses workers for the replicas of one set during one planning round.
@@ -44,7 +44,8 @@ impl Candidate<'_> {
     }
 }
 
-/// Whether a share is so far below another one that a replica should move. The margin keeps replicas from moving back and forth.
+/// Whether one worker's replica count (`share`) is so far below another's that a replica should move. The
+/// margin keeps replicas from moving back and forth.
 fn is_far_below(share: usize, other: usize) -> bool {
     (share + 1) * 4 < other * 3
 }
@@ -80,7 +81,7 @@ impl<'k> WorkerChooser<'k> {
         };
         let preferences = Preferences::new(Ranking::LeastLoaded(policy.rank)).ranked(1);
         let preferences = match &policy.spread {
-            // The first spread always fits, so this cannot fail.
+            // This cannot fail, because the only error is too many spreads and this is the first one.
             Some(label) => preferences.clone().spread_over(label.clone(), None).unwrap_or(preferences),
             None => preferences,
         };

@@ -12,7 +12,8 @@ use crate::policy::Policy;
 use crate::replica_set::{Orders, Places, ReplicaState};
 use crate::shard::{Part, PartOf};
 
-/// The replica states that one worker reported. The default describes a worker of a version without them.
+/// The replica states that one worker reported. The default value describes an older worker that does not
+/// track replica states.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct ReplicaStates {
@@ -79,7 +80,8 @@ impl Keeper {
         ShardHealth { part: shard_id.part, replicas: replica_set.readers().map(replica).collect() }
     }
 
-    /// Whether a worker knows of a removal of the set that the policy lacks, so that two sets of one name are being merged.
+    /// Whether a worker knows of a removal of the set that the policy does not record. If so, data from two
+    /// sets with the same name is being merged.
     #[doc(hidden)]
     #[must_use]
     pub fn has_unrecorded_removal(&self, set: &SetName, policy: &Policy) -> bool {

@@ -1,9 +1,10 @@
 //! The repair coordinator: monitors the replicas of sets, and decides where to place them.
 //!
 //! The coordinator has no I/O and no clock. Its I/O driver reports the workers and their replicas, asks for
-//! the next [steps](Step), executes them, and reports the results. Two coordinators may act at once: the
-//! higher-numbered replica set wins at every worker, and a replica is released only under the replica set for
-//! which it was found redundant. A conflict therefore costs extra copying, but loses no data.
+//! the next [steps](Step), executes them, and reports the results. Two coordinators can safely act at once,
+//! for two reasons: every worker keeps the replica set with the higher version number, and a worker deletes
+//! (*releases*) a replica only under the replica set for which it was found redundant. A conflict therefore
+//! costs extra copying, but loses no data.
 
 mod chooser;
 mod inventory;
@@ -54,7 +55,8 @@ pub enum Step {
         /// The worker that receives the entries.
         to: NodeId,
     },
-    /// Send a replica its shard's current configuration, such as a new floor or retention period.
+    /// Send a replica its shard's current configuration, for example after the set was removed or its
+    /// retention period changed.
     Tell {
         /// The shard whose configuration is sent.
         of: PartOf,
@@ -68,7 +70,8 @@ pub enum Step {
         /// The worker that holds the former replica.
         worker: NodeId,
     },
-    /// Mark a replica as filled or filling. Do this before the [`Place`](Self::Place) that follows it.
+    /// Mark a replica as filled (complete) or filling (still being populated). Execute this step before the
+    /// [`Place`](Self::Place) that follows it.
     Mark {
         /// The shard of the replica.
         of: PartOf,
@@ -125,18 +128,19 @@ pub struct Keeper {
     inventories: BTreeMap<NodeId, Inventory>,
     /// The time since which each worker with replicas has been unreachable.
     unreachable_since: BTreeMap<NodeId, Instant>,
-    /// Comparisons that copied nothing, by shard, source and receiver. Each holds the replica set's number
-    /// and the polling round in which it ended.
+    /// The comparisons that found nothing to copy, keyed by shard, source and receiver. Each value holds the
+    /// replica set's version number and the polling round in which the comparison ended.
     empty_syncs: BTreeMap<(PartOf, NodeId, NodeId), (PlacesNumber, u64)>,
     /// The number of polling rounds so far: calls of [`handle_workers`](Self::handle_workers).
     rounds: u64,
     /// The former replicas that were released, each with the number of the replica set at that time.
     released: BTreeMap<(PartOf, NodeId), PlacesNumber>,
-    /// The replica sets that workers returned for a [`Step::Tell`]. Reports omit those of empty shards.
+    /// The replica sets that workers returned for a [`Step::Tell`]. They are kept here because worker reports
+    /// omit the replica sets of empty shards.
     returned_replica_sets: BTreeMap<PartOf, BTreeMap<NodeId, Places>>,
     /// The entry counts of the previous round, for [`tally`](Self::tally).
     previous_counts: tally::PreviousCounts,
-    /// The time until which earlier moves have used up the rebalancing rate.
+    /// The time at which the moves started so far are paid off at the rebalancing rate limit.
     rebalanced_until: Option<Instant>,
 }
 
@@ -268,10 +272,10 @@ impl Keeper {
         newest
     }
 
-    /// Returns the workers outside the replica set that have a filled replica of an empty, degraded shard,
-    /// and were not queried yet.
+    /// For a shard that is empty and degraded, returns the workers outside its replica set that report a
+    /// filled replica and were not queried yet.
     ///
-    /// Such a worker may know a newer replica set than metadata that was rolled back.
+    /// If the metadata was rolled back, such a worker may know a newer replica set.
     fn unlisted_holders(&self, shard_id: &PartOf, replica_set: &Places) -> Vec<&NodeId> {
         if replica_set.present.iter().all(|worker| self.is_filled(shard_id, worker))
             || self.replicas(shard_id).next().is_some()
@@ -372,7 +376,8 @@ impl Keeper {
     ) -> Places {
         let replica_set = &known.places;
         if policy.is_removed && replica_set.present.is_empty() {
-            // The set is about to be created again, and its shards must still count as new then.
+            // Do not place the shards of a removed set, so that they still count as new when the set is
+            // created again.
             return replica_set.clone();
         }
         let replace_after = Duration::from_millis(policy.replace_after_ms);
@@ -422,7 +427,8 @@ impl Keeper {
         if filling == 0 {
             return self.are_equal(shard_id, &replica_set.present);
         }
-        // Each former replica accounts for one new, filling replica. Any further one has lost its disk.
+        // Each former replica explains one filling replica, which is its replacement. Any further filling
+        // replica is on a worker that has lost its disk.
         let replaced = replica_set.former.iter().filter(|worker| !self.is_filling(shard_id, worker)).count();
         let unreachable = replica_set.readers().filter(|worker| !self.is_reachable(worker)).count();
         unreachable + filling.saturating_sub(replaced) < policy.needed()
@@ -438,8 +444,9 @@ impl Keeper {
         is_lost: impl Fn(&NodeId) -> bool,
         chooser: &mut WorkerChooser<'_>,
     ) -> BTreeSet<NodeId> {
-        // A filling replica uses up the read quorum's slack. So the replica count grows by one at a time, and
-        // nothing moves voluntarily while an unreachable worker may still return.
+        // A filling replica does not count for a read quorum, so it reduces the failures that the shard
+        // tolerates. The replica count therefore grows by one at a time, and no replica moves voluntarily
+        // while an unreachable worker may still return.
         let is_filling = replica_set.present.iter().any(|worker| self.is_filling(shard_id, worker));
         let is_waiting =
             replica_set.present.iter().any(|worker| !self.is_reachable(worker) && !is_lost(worker));
@@ -476,8 +483,8 @@ impl Keeper {
 
 // Plans which replicas to fill, heal, synchronize and release.
 impl Keeper {
-    /// Adds steps that set the state of the replicas that join a replica set. A worker may still have a mark
-    /// from an earlier membership.
+    /// Adds steps that mark each replica that joins a replica set as filled or filling, because its worker
+    /// may still have a mark from an earlier membership.
     fn mark_joining(&self, shard_id: &PartOf, before: &Places, after: &Places, steps: &mut Vec<Step>) {
         let filled = before.readers().next().is_none();
         let joining = after.present.iter().filter(|worker| before.readers().all(|holder| holder != *worker));
@@ -506,8 +513,8 @@ impl Keeper {
                 steps.push(Step::Heal { of: shard_id.clone(), from: from.clone(), to: to.clone() });
             }
             let can_finish = match self.state(shard_id, to) {
-                // A write that this replica lost may survive on any one of the others, so all must be
-                // reachable.
+                // Fill only if all other replicas are reachable, because a write that this replica lost may
+                // survive on any one of them.
                 Some(ReplicaState::Filling) => has_source && are_all_reachable,
                 Some(ReplicaState::Restarted) => !is_removed,
                 _ => false,
@@ -538,7 +545,8 @@ impl Keeper {
         let Some((fullest, most)) = sizes.iter().max_by_key(|(_, size)| size.entries) else { return steps };
         let mut others =
             sizes.iter().filter(|(_, size)| size.sum != most.sum).map(|(other, _)| other).peekable();
-        // The fullest replica may lack an overwrite, which adds no entry.
+        // Also copy to the replica with the most entries. It may lack an overwrite, since an overwrite does
+        // not change the entry count.
         steps.extend(others.peek().map(|other| sync(other, fullest)));
         steps.extend(others.map(|other| sync(fullest, other)));
         let are_healthy = replica_set
@@ -551,16 +559,18 @@ impl Keeper {
             if lacking.is_empty() && are_healthy {
                 steps.push(Step::Release { of: shard_id.clone(), worker: former.clone() });
             }
-            // The others get the entries from the first receiver.
+            // Copy from the former replica to only one current replica. The others get the entries from that
+            // one.
             let to = if lacking.contains(fullest) { fullest } else { lacking.first().unwrap_or(fullest) };
             steps.extend((self.is_reachable(to) && !lacking.is_empty()).then(|| sync(former, to)));
         }
         steps
     }
 
-    /// Whether the current replica `to` is known to have all entries of a former replica: it was compared
-    /// with the former one directly, or was later equal to a replica that was. The polling round after a
-    /// comparison may have started before the comparison ended, so only later rounds count.
+    /// Whether the current replica `to` is known to have all entries of a former replica. That is the case if
+    /// `to` was compared with the former replica, or later had the same checksum as a replica that was.
+    /// Checksums from the first polling round after a comparison do not count, because that round may have
+    /// started before the comparison ended.
     fn has_all_of(&self, shard_id: &PartOf, replica_set: &Places, former: &NodeId, to: &NodeId) -> bool {
         replica_set.present.iter().any(|compared| {
             let key = (shard_id.clone(), former.clone(), compared.clone());
@@ -590,7 +600,7 @@ const BURST: Duration = Duration::from_secs(10);
 struct Budget {
     shards: usize,
     limit: Instant,
-    /// The time until which moves have used up the rate.
+    /// The time at which the moves started so far are paid off at the rate limit.
     until: Instant,
 }
 

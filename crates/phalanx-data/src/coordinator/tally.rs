@@ -31,8 +31,9 @@ pub struct Tally {
     pub replicas_filling: u64,
 }
 
-/// The entry count of each shard's fullest replica in the previous polling round. Workers are polled one by
-/// one while writes continue, so replicas that are in sync seldom report equal counts.
+/// The entry count of each shard's fullest replica in the previous polling round. A replica counts as
+/// complete once it has reached this count. Current counts cannot be compared, because workers are polled one
+/// by one while writes continue.
 pub(super) type PreviousCounts = BTreeMap<PartOf, u64>;
 
 impl Keeper {
@@ -76,7 +77,8 @@ impl Keeper {
                 true => !self.lacks_capacity(&shard_id, worker),
                 false => !may_replace || self.unreachable_for(now, worker) < replace_after,
             };
-            // The replica count grows by one at a time, so a shard may be short although a worker could take it.
+            // A shard may have too few replicas even though a worker has capacity, because the replica count
+            // grows by one at a time.
             let is_short = present.iter().filter(|it| is_usable(it)).count() < replicas;
             let is_growing =
                 is_short && present.len() < replicas && self.has_spare(policy, &shard_id, present);

@@ -14,8 +14,8 @@ use crate::timestamp::Stamp;
 /// The maximum bytes of records that are applied to an engine in one call.
 const BATCH_BYTES_MAX: usize = 4 << 20;
 
-/// The replica incarnation and floor that an engine was built for. If either changes, the engine must be
-/// rebuilt.
+/// The replica incarnation (how often the replica was released) and floor (when the set was last removed)
+/// that an engine was built for. If either changes, the engine must be rebuilt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct EngineEpoch {
     incarnation: u64,
@@ -37,7 +37,8 @@ impl EngineEpoch {
 pub(super) struct OpenEngine<E> {
     engine: E,
     epoch: EngineEpoch,
-    /// [`ReplicaStore::losses`] when the engine was opened: a rebuilt index numbers records differently.
+    /// The value of [`ReplicaStore::losses`] when the engine was opened. It detects a rebuilt index, which
+    /// numbers records differently.
     losses: u64,
 }
 

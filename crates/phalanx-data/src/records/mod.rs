@@ -4,7 +4,8 @@
 //! A batch of records is one entry with a random name, which is written, replicated and repaired like an
 //! object. Each replica numbers the batches as they arrive (`store/sequence`), and its engine receives them
 //! in that order (`catch_up`). Each record therefore counts once, even on a replica that is being filled,
-//! after a restart, or if a writer sent it twice. `query_plan` decides which worker answers for which shard.
+//! after a restart, or if a writer sent it twice. The `query` module decides which worker answers for which
+//! shard.
 
 mod catch_up;
 mod engine;

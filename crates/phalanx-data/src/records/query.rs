@@ -29,8 +29,9 @@ pub struct Answer<F> {
     pub found: F,
     /// The shards for which no in-sync replica answers, and why: their records are not in the answer.
     pub missing: Vec<(Part, Vec<Refusal>)>,
-    /// The shards whose replicas differ at this moment, or are too few for a read quorum: some of their records may not be in the answer.
-    /// Every other shard that is not missing contributes all its acknowledged records.
+    /// The shards for which the answer may lack some records, because their replicas currently differ or are
+    /// too few for a read quorum. A shard that is neither behind nor missing contributes all its acknowledged
+    /// records.
     pub behind: Vec<Part>,
 }
 

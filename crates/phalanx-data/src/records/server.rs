@@ -54,12 +54,12 @@ impl<E: Engine> RecordServer<E> {
         let slot = lock(&self.engines).entry(shard_id.clone()).or_default().clone();
         let answer = self.query_slot(&slot, shard_id, query);
         let mut engines = lock(&self.engines);
-        // Remove an empty slot, or callers could fill the memory by querying unknown shards. Any other holder
-        // of the slot repeats this check when it is done.
+        // Remove the slot if it has no engine, or callers could exhaust memory by querying unknown shards. If
+        // another query holds the slot, that query repeats this check when it is done.
         if Arc::strong_count(&slot) == 2 && lock(&slot).is_none() {
             engines.remove(shard_id);
         }
-        // Drop the slot before the lock, since other holders check its reference count.
+        // Drop the slot before releasing the lock, since other queries check the slot's reference count.
         drop(slot);
         answer
     }

@@ -49,7 +49,8 @@ impl Background {
 }
 
 impl Drop for Background {
-    /// Waits for the thread so that the directory can be opened again, unless it is in the middle of a long check or compaction.
+    /// Waits for the thread to exit, so that the directory can be opened again. Does not wait if the thread
+    /// is in the middle of a long check or compaction.
     fn drop(&mut self) {
         if let Some((stop, thread)) = self.running.take() {
             drop(stop);

@@ -1,8 +1,8 @@
 //! The clock by which a worker expires data.
 //!
-//! A clock that runs ahead would delete data that a set still retains. Data therefore expires only when a
-//! second clock agrees: that of the control node that last requested the replica states, which it does every
-//! few seconds.
+//! A worker whose clock runs ahead would delete data that a set still retains. Data therefore expires only
+//! when a control node's clock agrees. The worker learns that time from the requests for replica states,
+//! which a control node sends every few seconds.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -32,7 +32,8 @@ use group_commit::GroupCommitter;
 const OPEN_WAIT: Duration = Duration::from_secs(1);
 const SMALL_INDEX_BYTES: u64 = 16 << 20;
 
-/// The bytes that one verification request reads, well within its deadline on a slow disk.
+/// The number of bytes that one verification request reads. It is small enough that even a slow disk finishes
+/// well within the request's deadline.
 const VERIFY_BYTES: u64 = 32 << 20;
 
 /// A function that returns the milliseconds since the Unix epoch.
@@ -278,7 +279,7 @@ fn answer(
             // Repair coordinators request a report in every polling round, so cleanup runs here.
             match store.clean_up_at(now_ms, agreed_ms) {
                 Err(error) if !error.is_full() => return Err(error.into()),
-                // A full disk must still report its replicas.
+                // Ignore a full disk, because the worker must still report its replicas.
                 _ => {}
             }
             let replicas = store

@@ -12,8 +12,8 @@ use crate::shard::PartOf;
 use crate::store::{Arrival, ObjectFile, ReplicaStore};
 use crate::wire::{Copies, CopyCommand, CopyError, CopySoFar, CopyTaskEnd};
 
-/// How long a transfer task waits for an idle caller. Until it ends, no other caller can resume the same
-/// upload.
+/// How long a transfer task waits for an idle caller. Until the task ends, no other caller can resume the
+/// same upload.
 const IDLE_MAX: Duration = Duration::from_secs(10);
 
 /// Runs blocking work on a value, and returns the value together with the result.
@@ -122,7 +122,8 @@ pub(super) async fn run_download(
             opened.map_err(|error| CopyError::Disk(error.to_string()))??.ok_or(CopyError::Gone)
         }
     };
-    // Each fetch closes the file. An idle task would otherwise keep the space of a removed object.
+    // Close the file after each fetch. An idle task would otherwise keep a removed object's disk space in
+    // use.
     let mut opened = Some(open().await?);
     loop {
         match next_input(cx).await? {

@@ -112,7 +112,8 @@ impl ReplicaStore {
         name: &ObjectName,
         entry: &Entry,
     ) -> Result<Option<ObjectFile>, ReplicaStoreError> {
-        // An entry that this store does not have must not make an intact file look damaged.
+        // Quarantine the object only if this store has the requested entry. Otherwise a request for an
+        // unknown entry could make an intact file look damaged.
         let is_stored = || Ok(self.history(shard_id, name)?.iter().any(|version| version.entry == *entry));
         if entry.is_small() || !is_stored()? {
             return Ok(None);

@@ -50,8 +50,9 @@ impl ReplicaStore {
         }
     }
 
-    /// Deletes a replica whose entries all other replicas have, as determined under the replica set `number`.
-    /// A worker that knows a different replica set keeps the replica, since it may be the last one there.
+    /// Deletes a replica that was found redundant under the replica set `number`, because all other replicas
+    /// have its entries. A worker that knows a different replica set keeps the replica, since under that
+    /// replica set it may be the last one.
     ///
     /// # Errors
     /// [`ReplicaStoreError`] if the index fails; the replica is unchanged.
@@ -126,7 +127,8 @@ impl ReplicaStore {
     pub(super) fn free_space(&self, bytes: u64) -> Result<bool, ReplicaStoreError> {
         self.wait_for_index()?;
         while self.usage.used.load(SeqCst).saturating_add(bytes) > self.limit(0) {
-            // Space inside the index is of no use to a file, so the limit is measured again after each round.
+            // Space freed inside the index is not available for object files, so measure the limit again
+            // after each round.
             let before = self.usage.used.load(SeqCst);
             let after = self.transact(0, |update| update.make_space(bytes).map(|_| update.used))?;
             let has_compacted = self.compact(true);
@@ -137,7 +139,8 @@ impl ReplicaStore {
         Ok(true)
     }
 
-    /// Recovers space when no former version is left. Returns whether a refused write may fit now.
+    /// Frees space by compacting the index or deleting interrupted uploads, for use when no former version is
+    /// left to delete. Returns whether a refused write may fit now.
     pub(super) fn reclaim(&self) -> bool {
         self.compact(true) || self.objects.drop_interrupted()
     }

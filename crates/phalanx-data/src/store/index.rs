@@ -34,7 +34,8 @@ pub(super) struct Index {
     /// The number of threads that have exclusive access to the database, or are waiting for it.
     exclusive: Mutex<usize>,
     shared_again: Condvar,
-    /// Counts successful openings, so that threads that saw the same failure reopen only once.
+    /// The number of times that the database was opened. It ensures that several threads that saw the same
+    /// failure reopen the database only once.
     openings: AtomicU64,
     /// Whether a page failed its checksum, or the database panicked.
     suspect: Arc<AtomicBool>,
@@ -313,7 +314,8 @@ impl ReplicaStore {
         let total = |name: &str| -> DbResult<Option<u64>> {
             Ok(meta.get(name)?.and_then(|stored| stored.value().try_into().ok()).map(u64::from_le_bytes))
         };
-        // If the freed space is unknown, assume enough to allow one compaction when space is short.
+        // If the freed space was not recorded, assume a value that is large enough to allow one compaction
+        // when space is short.
         self.usage.freed.store(total(FREED_BYTES)?.unwrap_or_else(|| self.index_bytes() / 8), SeqCst);
         let file_bytes = match total(FILE_BYTES)?.filter(|_| !recount) {
             Some(stored) => stored,

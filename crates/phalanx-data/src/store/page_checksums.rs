@@ -1,9 +1,10 @@
 //! A checksum for each page of the index, verified on every read.
 //!
 //! redb verifies its own checksums only in a full pass over the file, and may panic or return wrong rows when
-//! it reads a damaged page. This backend keeps a CRC-32 per page in a second file. That file is not synced
-//! with commits, so a mismatch does not prove damage: after a power loss, or after an earlier version has
-//! written the index, redb's full check decides and the checksums are recomputed.
+//! it reads a damaged page. This backend keeps a CRC-32 per page in a second file. A mismatch does not prove
+//! damage: that file is not synced with commits, so it can be outdated after a power loss, or after an
+//! earlier version has written the index. In those cases redb's full check decides, and the checksums are
+//! recomputed.
 
 use std::collections::BTreeMap;
 use std::fs::File;

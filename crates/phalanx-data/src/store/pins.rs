@@ -19,7 +19,8 @@ use crate::name::ObjectName;
 use crate::shard::PartOf;
 use crate::timestamp::Stamp;
 
-/// How long an unclaimed pin lasts. Its task may have to wait for an earlier attempt to end.
+/// How long a pin lasts if no task claims it. This allows for a task that must wait for an earlier attempt to
+/// end.
 const UNCLAIMED_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 /// The maximum number of pins that no task has claimed yet.
@@ -85,8 +86,8 @@ fn has_single_link(_: &fs::Metadata) -> bool {
     true
 }
 
-/// Lets other users traverse a directory, but not list it, if root owns it. An agent that runs as root may
-/// run tasks as other users.
+/// If root owns a directory, lets other users traverse it but not list it. This is needed because an agent
+/// that runs as root may run tasks as other users.
 #[cfg(unix)]
 fn allow_traversal(directory: &Path) -> io::Result<()> {
     use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -121,8 +122,8 @@ impl Pins {
             let (mut bytes, directory) = (0, entry.file_name().to_string_lossy().into_owned());
             for file in fs::read_dir(entry.path())? {
                 let metadata = file?.metadata()?;
-                // A file that is still linked to an object is already counted as that object, until the next
-                // start.
+                // Do not count a file that is still linked to an object, because the object already counts.
+                // This is checked again only at the next start.
                 bytes += if has_single_link(&metadata) { metadata.len() } else { 0 };
             }
             pins.files().push(PinnedFile { directory, content: None, bytes });

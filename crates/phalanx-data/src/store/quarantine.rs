@@ -23,7 +23,8 @@ use crate::shard::PartOf;
 /// The minimum that one entry counts against the byte budget of a verification step: the cost of a seek.
 pub(crate) const ENTRY_COST_BYTES: u64 = 16 << 10;
 
-/// Verifying an object above this size for a task may outlast the request, so the result is reused by retries.
+/// The object size above which the result of a verification for a task is cached for retries, because the
+/// verification may take longer than the request's deadline.
 const SLOW_BYTES: u64 = 256 << 20;
 const REUSED_FOR_MS: u64 = 10 * 60 * 1_000;
 
@@ -155,8 +156,8 @@ impl ReplicaStore {
         })
     }
 
-    /// Verifies an object from the offset `from`, and returns the offset reached. An object that is intact to
-    /// its end leaves quarantine, since an operator may have restored its file.
+    /// Verifies an object from the offset `from`, and returns the offset reached. A quarantined object that
+    /// proves intact to its end is released from quarantine, since an operator may have restored its file.
     fn verify_object(
         &self,
         shard_id: &PartOf,

@@ -133,7 +133,8 @@ fn unless_missing(outcome: io::Result<()>) -> io::Result<()> {
 }
 
 impl ReplicaStore {
-    /// Persists that the index is lost. This must precede the new index, which would make every object file an orphan.
+    /// Persists that the index is lost. Call this before creating the new index, or every object file would
+    /// look like an orphan and be deleted.
     pub(super) fn record_loss(&self, reason: &str) -> Result<(), ReplicaStoreError> {
         tracing::error!(
             index = %self.index_path().display(), reason,
@@ -149,7 +150,7 @@ impl ReplicaStore {
         let record = |directory: &Path| {
             // The marker's existence is enough, even if a full disk rejects the text.
             let _ = writeln!(open_private(&directory.join(LOSS_MARKER))?, "{reason}");
-            // The new index numbers records differently.
+            // Delete the record engines, because the new index numbers records differently.
             unless_missing(fs::remove_dir_all(directory.join("engines")))?;
             sync_dir(directory)
         };
@@ -186,7 +187,8 @@ impl ReplicaStore {
     ) -> DbResult<()> {
         let entries: Vec<(ObjectName, Entry)> = damaged.entries(shard_id).into_iter().collect();
         let sum = entries.iter().fold(0_u128, |sum, (name, entry)| sum.wrapping_add(entry.fingerprint(name)));
-        // A matching sum validates every entry. Otherwise each entry needs evidence of its own.
+        // If the shard's checksum matches, all of its entries are valid. Otherwise each entry must be
+        // validated individually.
         let is_complete = size.is_some_and(|size| (size.entries, size.sum) == (entries.len() as u64, sum));
         for batch in entries.chunks(BATCH_MAX) {
             let mut valid = Vec::new();
@@ -205,8 +207,8 @@ impl ReplicaStore {
                 valid.extend(is_valid.then_some((name, entry, content)));
             }
             self.commit(database, (0, u64::MAX), false, &|update| {
-                // The shard configuration cannot be validated, and a wrong floor would delete data. The
-                // control nodes send it again.
+                // Do not salvage the shard configuration: it cannot be validated, and a wrong removal time
+                // (`floor`) would delete data. The control nodes send it again.
                 update.merge_config(shard_id, &Orders::default())?;
                 for (name, entry, content) in &valid {
                     update.add(shard_id, name, entry)?;

@@ -14,7 +14,8 @@ use super::{ReplicaStore, ReplicaStoreError, io_error, open_private};
 /// The part of the index's size that is not counted as usage: even an empty index takes about this much.
 const INDEX_BASE_BYTES: u64 = 1 << 20;
 
-/// The maximum free space that writes leave on the file system, and the maximum size of the reserve file.
+/// The upper limit on the margin of free space that writes leave on the file system. `RESERVE_MAX` limits the
+/// reserve file.
 const MARGIN_MAX: u64 = 64 << 20;
 const RESERVE_MAX: u64 = 4 << 20;
 
@@ -30,9 +31,10 @@ pub(super) struct Usage {
     pub(super) file_bytes: AtomicU64,
     /// The bytes deleted from the index since its last compaction.
     pub(super) freed: AtomicU64,
-    /// Whether nearly all space is taken, and not by former versions.
+    /// Whether nearly all space is taken by data other than former versions, which could be deleted.
     pub(super) is_full: AtomicBool,
-    /// The bytes of orphaned files that a lost index referred to. A refill replaces them in place.
+    /// The bytes of object files that only a lost index referred to. Refilling the replicas replaces these
+    /// files in place.
     orphaned: AtomicU64,
 }
 
@@ -160,7 +162,8 @@ impl ReplicaStore {
         self.compact(self.usage.used.load(SeqCst).saturating_add(INDEX_BASE_BYTES) > self.limit(0));
     }
 
-    /// Deletes the object files that a crash or a failed commit left without an entry. After a lost index it only counts them.
+    /// Deletes the object files that a crash or a failed commit left without an entry. If an index was lost,
+    /// only counts their size.
     pub(crate) fn sweep(&self, is_cancelled: impl Fn() -> bool) -> Result<(), ReplicaStoreError> {
         if !self.needs_sweep.swap(false, SeqCst) {
             return Ok(());
@@ -172,7 +175,8 @@ impl ReplicaStore {
                 if self.has_file(id)? {
                     continue;
                 }
-                // A write places its file before it commits.
+                // Take the writer lock, because a write in progress puts its file in place before it commits
+                // the entry.
                 let _writer = self.writer()?;
                 match (self.has_file(id)?, self.is_lost.load(SeqCst)) {
                     (true, _) => {}

@@ -1,4 +1,5 @@
-//! Whether each replica is filled: a durable mark, and a confirmation that lasts until the process ends.
+//! Tracks whether each replica is filled (complete). The *filled* mark is persisted, but the confirmation
+//! that a replica is in sync lasts only until the process ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -165,8 +166,8 @@ impl ReplicaStore {
         Ok(is_valid)
     }
 
-    /// Returns the number of times that this process has lost the index. If it changes during a request, the
-    /// answer mixes two indexes.
+    /// Returns the number of times that this process has lost the index. If the number changes during a
+    /// request, the answer may mix data from the old and the new index.
     pub(crate) fn losses(&self) -> u64 {
         self.losses.load(SeqCst)
     }

@@ -328,8 +328,9 @@ impl IndexUpdate<'_, '_> {
 
 // Write transactions on the index, and the usage totals that they update.
 
-/// The index size from which every commit saves redb's allocator state. Saving costs a second sync, but
-/// without it redb reads the whole index after a crash. A smaller index saves the state when writes pause.
+/// The index size above which every commit saves redb's allocator state. Saving costs a second sync, but
+/// without the state redb reads the whole index after a crash. A smaller index saves the state only when
+/// writes pause.
 const ALWAYS_SAVE_BYTES: u64 = 1 << 30;
 
 type Change<'c, T> = &'c dyn Fn(&mut IndexUpdate<'_, '_>) -> DbResult<T>;
@@ -420,7 +421,8 @@ impl ReplicaStore {
         Ok((changed, obsolete_files))
     }
 
-    /// Saves the allocator state if there was no commit since the previous call, which returned `previous`.
+    /// Saves redb's allocator state if there was no commit since the previous call. Pass that call's return
+    /// value as `previous`.
     pub(crate) fn checkpoint_if_idle(&self, previous: u64) -> Result<u64, ReplicaStoreError> {
         if previous > 0 && self.unsaved_commits.load(SeqCst) == previous {
             let _writer = self.writer()?;

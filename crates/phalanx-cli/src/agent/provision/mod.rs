@@ -1,9 +1,9 @@
 //! Autoscaling: starts worker machines while jobs wait for capacity, and stops machines that are idle or
 //! dead.
 //!
-//! The `plan` module decides, and this module executes its orders. Of the control nodes with the same
-//! configuration only one acts, chosen in the same way as a job's supervisor. The others follow its events,
-//! so that they know every machine after a failover.
+//! The `plan` module decides, and this module executes its orders. If several control nodes have the same
+//! configuration, only one of them acts; it is chosen in the same way as a job's supervisor. The others
+//! follow its events, so that they know every machine after a failover.
 
 mod plan;
 mod program;
@@ -26,11 +26,11 @@ use crate::config::Provision;
 use plan::{Order, Plan};
 use program::FailureKind;
 
-/// Interval between surveys of the cluster.
+/// Interval between surveys, in which the provisioner reads the state of the cluster's workers and jobs.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How long an idle worker may refuse tasks while its replicas move. Slower transfers continue, so that a
-/// later drain succeeds.
+/// Timeout for draining an idle worker, which refuses tasks while its replicas move. Transfers that take
+/// longer continue after the timeout, so that a later drain succeeds.
 const DRAIN_MAX: Duration = Duration::from_secs(2 * 60);
 
 /// Name of the cluster event that reports each start and stop of a machine.
@@ -146,8 +146,8 @@ impl Provisioner {
         self.report(worker, "start", &outcome);
         let Err(failure) = outcome else { return };
         if failure.kind == FailureKind::Exited {
-            // The program may have created the machine before it failed. Usually it has not, and then `stop`
-            // fails too.
+            // Run `stop` to clean up, because `start` may have created the machine before it failed. Usually
+            // no machine exists, and `stop` fails too.
             if let Err(error) = program::run(&self.provision.stop, worker, &self.cluster).await {
                 tracing::debug!(%worker, %error, "cannot clean up after a failed start");
             }
@@ -191,7 +191,8 @@ impl Provisioner {
     }
 
     async fn stop_drained(&mut self, worker: &NodeId) {
-        // The `start` and `stop` programs for other machines may have run for minutes since the drain.
+        // Confirm that the worker is still drained: since the drain, the `start` and `stop` programs for
+        // other machines may have run for minutes.
         let confirmed = async { drain_operation(&self.control, worker).await?.confirm_drained().await };
         match Box::pin(confirmed).await {
             Ok(()) => self.stop(worker).await,

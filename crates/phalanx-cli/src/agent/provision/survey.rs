@@ -68,9 +68,9 @@ async fn worker_snapshot(
     )
 }
 
-/// Returns a set that prevents the drain of `worker`: too few other workers qualify for the replicas that it,
-/// or a worker already being drained, holds. Draining would only make the worker refuse tasks until the drain
-/// times out.
+/// Returns a data set that prevents the drain of `worker`, if there is one. Such a set has replicas on
+/// `worker` or on a worker that is already being drained, and too few other workers qualify to take them. A
+/// drain would then only make the worker refuse tasks until it times out.
 pub(super) fn pinning_set(
     control: &Control,
     worker: &NodeId,

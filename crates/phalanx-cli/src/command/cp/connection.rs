@@ -10,8 +10,8 @@ use tokio::time::{Instant, sleep};
 use crate::exit::Failure;
 use crate::target::Target;
 
-/// How long to retry reaching another control node, and then the worker. A service manager restarts an agent
-/// within a few seconds.
+/// How long to keep trying to reach another control node, and then the worker through it. This is long enough
+/// for a service manager to restart an agent.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The delay between retries.

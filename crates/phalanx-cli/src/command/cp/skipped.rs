@@ -5,7 +5,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use phalanx_drivers::files::FilesError;
 
-/// Maximum number of skipped entries to report, since a directory may contain nothing else.
+/// Maximum number of skipped entries to report. The limit is needed because every entry of a directory may be
+/// skipped.
 const NAMED_MAX: usize = 100;
 
 /// The descriptions of the directory entries that were skipped.

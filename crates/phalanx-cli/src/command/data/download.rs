@@ -86,7 +86,7 @@ impl Get {
         while let Some(object) = listing.next().await {
             objects.push(object);
         }
-        // An incomplete list fails the command, but only after everything that is left has been saved.
+        // An incomplete listing fails the command, but only after all listed objects have been downloaded.
         let completeness = listing.check_complete();
         if objects.is_empty() {
             completeness?;

@@ -19,7 +19,8 @@ Examples: phalanx data scrub photos
 pub(super) struct Scrub {
     /// Set to verify [default: all sets]
     set: Option<SetName>,
-    /// Acknowledge that this worker lost its index, and delete the files that the index left behind
+    /// Acknowledge that this worker lost its index, and delete the damaged index and the orphaned object
+    /// files
     #[arg(long, value_name = "NODE", conflicts_with = "set")]
     acknowledge: Option<NodeId>,
     #[command(flatten)]

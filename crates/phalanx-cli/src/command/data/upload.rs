@@ -18,8 +18,8 @@ use crate::size::Size;
 use crate::target::Target;
 use phalanx_operator::forms::data as form;
 
-/// Maximum number of concurrent uploads of large and of small files. Small uploads mostly wait for the
-/// workers' disks, which commit many of them with one sync.
+/// Maximum number of concurrent uploads of large files. The limit for small files is higher, because their
+/// uploads mostly wait for the workers' disks, which commit many of them with one sync.
 const LARGE_CONCURRENCY: usize = 16;
 const SMALL_CONCURRENCY: usize = 1_024;
 

@@ -47,7 +47,7 @@ pub(super) struct Follower {
     pub(super) is_single_node: bool,
     /// The start time for nodes from which no event has been received yet.
     pub(super) from_unix_ms: u64,
-    /// How long before `started` the start time `from_unix_ms` lies.
+    /// The time from `from_unix_ms` to `started`. Requests give their start time relative to the present.
     pub(super) within: Duration,
     pub(super) started: Instant,
     /// The nodes that have already been reported as unreachable.
@@ -89,8 +89,8 @@ impl Follower {
                 ended => return ended,
             };
             match (self.connected_node.take(), until) {
-                // A node that accepts connections but sends nothing, because it has too many, also counts as
-                // unreachable.
+                // A node that accepts the connection but sends nothing, because it has too many connections,
+                // also counts as unreachable.
                 (None, Some(until)) if Instant::now() >= until => return Err(lost),
                 (None, Some(_)) => {}
                 (node, _) => {
@@ -170,8 +170,8 @@ impl Follower {
     async fn refresh_members(&mut self, session: &mut Session) -> Result<(), Failure> {
         let status = session.watch.status().await?;
         let others = others(&status, |node, reason| warn_unreachable(&mut self.unreachable, node, reason));
-        // The failure may have been in the connection through which all other nodes are reached, so open a
-        // new one.
+        // If a node is unreachable, the cause may be the connection through which all other nodes are
+        // reached, so open a new one.
         if others.iter().any(|boot| session.calls.is_none() || self.unreachable.contains(&boot.node)) {
             match session.watch.calls().await {
                 Ok(calls) => session.calls = Some(calls),
@@ -297,7 +297,8 @@ mod tests {
         };
         let mut printer =
             EventPrinter { format: Format::Table, remaining: None, shows_reporter: true, repeats: None };
-        // Far more connections than two per second for a minute.
+        // With its backoff, the follower connects twice per second for a minute. Reaching 1,000 connections
+        // means that it does not back off.
         let drop_connections = async {
             for _ in 0..1_000 {
                 drop(listener.accept().await.unwrap());

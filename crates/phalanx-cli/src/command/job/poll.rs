@@ -30,8 +30,8 @@ fn state_counts(details: &JobDetails) -> String {
     if counts.is_empty() { "no instances".to_owned() } else { counts.join(", ") }
 }
 
-/// Returns whether every instance is running, or has succeeded with, the current task version, and no update
-/// is in progress.
+/// Returns whether no update is in progress, and every instance is running the current task version or has
+/// succeeded with it.
 fn is_settled(details: &JobDetails) -> bool {
     let spec = &details.spec;
     let is_done = |record: &&InstanceRecord| {

@@ -50,8 +50,8 @@ impl Label {
             permanent.remove(Labels::DRAINING);
             client.set_labels(self.node.clone(), Some(permanent)).await?;
         }
-        // The worker's owner also applies the labels shortly afterwards. Set them now, so that the next
-        // command sees them.
+        // The control node that owns the worker would apply the labels shortly afterwards. Set them on the
+        // worker now, so that the next command already sees them.
         worker.set_labels(labels.clone()).await?;
         match self.format.output {
             Format::Json => print_json(&json!({"node": self.node.as_str(), "labels": labels.to_string()})),

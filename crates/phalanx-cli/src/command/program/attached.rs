@@ -101,8 +101,8 @@ async fn truncation_error(program: &Program, received: u64) -> Failure {
     })
 }
 
-/// Waits until the worker is lost or stays unreachable past the retry timeout. A request in flight is the
-/// first to detect that.
+/// Waits until the worker is lost or stays unreachable past the retry timeout. Keeps a request in flight,
+/// because that detects the loss soonest.
 async fn until_lost(worker: &WorkerHandle, program: &Program) -> Failure {
     let reader = reader(worker);
     loop {

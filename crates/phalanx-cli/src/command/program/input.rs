@@ -11,8 +11,8 @@ use tokio::time::sleep;
 /// Backoff before retrying a write to a program whose input buffer is full.
 const FULL_BACKOFF: Duration = Duration::from_millis(50);
 
-/// Backoff and number of retries for a worker that cannot be reached. Together they last 30 seconds, the same
-/// as the retry timeout for output.
+/// Backoff before retrying a worker that cannot be reached. All `RETRIES_MAX` retries take 30 seconds, the
+/// same as the retry timeout for output.
 const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 const RETRIES_MAX: u32 = 30;
 

@@ -102,7 +102,7 @@ pub(crate) async fn pump(
     loop {
         let page = follow(reader, task, *from, wait).await?;
         if let Some(gap) = page.gap {
-            // If the worker cannot explain the gap, the rest of the page is still valid.
+            // Ignore an error from asking for the gap's reason, because the rest of the page is still valid.
             let reason = why_missing(reader, task, gap.to.saturating_sub(1)).await.unwrap_or_default();
             writer.gap(gap, &reason.map_or(Why::Dropped, Why::Disk))?;
         }

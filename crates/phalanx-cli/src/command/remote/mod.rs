@@ -38,7 +38,8 @@ pub(crate) fn reader(worker: &WorkerHandle) -> WorkerHandle {
     worker.clone().with(CallOptions { patience: RETRY_TIMEOUT, ..CallOptions::default() })
 }
 
-/// The retry timeout of a command that then reports the outage and waits with [`wait_for_worker`].
+/// The retry timeout for reading output that survives a worker's restart. It is short because the command
+/// then reports the outage and keeps waiting with [`wait_for_worker`].
 #[cfg(feature = "process")]
 const SHORT_RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 

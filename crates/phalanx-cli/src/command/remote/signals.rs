@@ -20,7 +20,7 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 const SIGNAL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Handlers for the signals that are forwarded. Once they are installed, those signals no longer terminate
-/// the CLI. Signals that the CLI was started with ignored, for example by `nohup`, stay ignored.
+/// the CLI. A signal that was ignored when the CLI started, for example under `nohup`, stays ignored.
 pub(crate) struct Interrupts(Vec<(SignalKind, Signal)>);
 
 impl Interrupts {

@@ -25,8 +25,8 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// Creates a writer. If `is_raw` is set, a terminal also gets the bytes unescaped, because the user
-    /// started the program or passed `--raw`.
+    /// Creates a writer. If `is_raw` is set, output is not escaped even on a terminal. Callers set it if the
+    /// user started the program or passed `--raw`.
     pub(crate) fn new(format: Format, is_raw: bool) -> Self {
         // JSON already escapes terminal control characters.
         let raw = RawOutput::new(is_raw || format == Format::Json);

@@ -39,8 +39,8 @@ impl Logs {
         let (reader, mut from) = (persistent_reader(&calls.worker(&node)), self.since);
         let reached = loop {
             match pump(&reader, &task, &mut from, self.follow, &mut writer).await {
-                // A kept program continues while its worker restarts, and its log is readable again
-                // afterwards.
+                // A program started with `--keep` continues while its worker restarts, so wait until its log
+                // is readable again.
                 Err(failure) if self.follow && failure.is_unreachable() => {
                     wait_for_worker(&reader, failure).await?
                 }

@@ -186,7 +186,7 @@ impl Process {
                  list does not block other environment variables"
             )
         }));
-        // Each running program may fill its log.
+        // Each running program may fill its log, so the total log limit also caps the number of programs.
         let running = self.logs_bytes_max / self.log_bytes_max.max(1);
         if running < u64::from(self.programs_max) {
             let (limit, per_program) = (self.programs_max, Size(self.log_bytes_max));

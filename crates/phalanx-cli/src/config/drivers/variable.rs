@@ -1,4 +1,5 @@
-//! Environment variables that callers are allowed to set even though they can make programs load other code.
+//! The `environment-allowed` setting, which lets callers set environment variables that can make programs
+//! load other code.
 
 use std::str::FromStr;
 

@@ -154,7 +154,8 @@ fn abusive_clients_do_not_exhaust_memory() {
     assert!(grown < 64 << 20, "{grown} bytes");
 }
 
-/// The limit also applies to read-only tokens, because a body is received before its request is authorized.
+/// The total limit on request bodies also applies to read-only tokens, because a body is received before its
+/// request is authorized.
 #[test]
 fn request_bodies_share_a_total_limit() {
     const LARGEST: &str = "Content-Length: 33554432";
@@ -163,7 +164,8 @@ fn request_bodies_share_a_total_limit() {
     let reader = Site { token: create_token(&agent, &["board", "--may", "read"]), ..site.clone() };
     // While there is capacity, this request fails immediately because its body is not a job file.
     let write = || site.request("PUT", "v1/job", &[], "x").status;
-    // Send twice as many as fit, because some may be rejected while the probing request holds its share.
+    // Send twice as many large bodies as fit, because some may be rejected while the request from `write`
+    // takes up part of the limit.
     let slow: Vec<_> =
         (0..16).map(|_| reader.send("PUT", "v1/data?name=photos/cat", &[LARGEST], "")).collect();
     eventually("further bodies are rejected", || (write() == 503).then_some(()));

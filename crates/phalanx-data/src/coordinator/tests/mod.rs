@@ -244,7 +244,7 @@ fn lost_worker_is_replaced_and_contributes_its_writes_on_return() {
     (0..200).for_each(|entry| cluster.write(entry));
     let name = cluster.shard_configs[0].places.present.first().unwrap().clone();
     let mut lost = cluster.workers.remove(&name).unwrap();
-    // A write that only the lost worker has.
+    // Add a write that only the lost worker has. It must reach the other replicas when the worker returns.
     let first = PartOf { set: set(), part: Part::try_from(0).unwrap() };
     lost.1.replicas.get_mut(&first).unwrap().1.insert(256);
     assert!(!cluster.run_round(), "the worker should get a grace period to return");
@@ -356,7 +356,8 @@ fn stale_replica_is_repaired_although_entry_counts_are_equal() {
         let mut cluster = Cluster::new(3, Policy::new(3));
         cluster.settle();
         let shard_id = PartOf { set: set(), part: Part::try_from(0).unwrap() };
-        // All replicas have the same name, but two have a newer write of it.
+        // All replicas have an entry for the same name, but only two have the newer write. The third must be
+        // sent that write.
         for number in 0..3 {
             let worker: NodeId = format!("disk-{number}").parse().unwrap();
             let replica =

@@ -105,7 +105,7 @@ fn a_former_replica_stays_until_the_others_are_healed() {
 #[test]
 fn an_orphaned_set_names_the_shards_that_no_worker_has() {
     let mut cluster = Cluster::with_entries(3, Policy::new(1));
-    // An empty shard leaves only its fill mark.
+    // An empty shard has only its *filled* mark on the workers, and must not be reported as missing.
     cluster.workers.values_mut().for_each(|(_, disk)| drop(disk.replicas.remove(&first_shard())));
     cluster.poll();
     assert_eq!(cluster.coordinator.orphan(&set()).missing_shards, []);

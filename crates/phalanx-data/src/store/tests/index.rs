@@ -95,7 +95,7 @@ fn a_damaged_page_is_noticed_and_the_rest_of_the_index_is_salvaged() {
         drop(store);
         let running = is_running.then(|| {
             let mut store = ReplicaStore::lock(directory.path().join("data"), config()).unwrap();
-            // A cached page would hide the damage.
+            // Disable the cache, because a cached page would hide the damage.
             store.index.cache_bytes = Some(0);
             store.open_index().unwrap();
             Arc::new(store)
@@ -158,7 +158,8 @@ fn a_replica_is_in_sync_only_after_a_fill_that_nothing_cancelled() {
     assert_eq!(store.replica_state(&shard_id).unwrap(), ReplicaState::Filling);
 }
 
-/// The fixture was written by `phalanx agent` 0.1.12, with one replica per shard, which was then killed.
+/// A store written by `phalanx agent` 0.1.12 must open with all of its data. The fixture has one replica per
+/// shard, and the agent that wrote it was killed.
 #[test]
 fn a_store_of_version_0_1_12_opens_complete_and_is_verified() {
     let stored = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/stored/version-0.1.12");

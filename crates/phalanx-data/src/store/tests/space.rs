@@ -8,7 +8,7 @@ use crate::store::space::allocated;
 fn the_index_stays_within_the_limit_and_removals_free_its_space() {
     let directory = TempDir::new().unwrap();
     let store = open(&directory);
-    // The index rounds each of these up to twice its size.
+    // Each of these objects takes about twice its size in the index, which rounds allocations up.
     let batch = |round: u32| (0..8).map(move |number| format!("{round}-{number}"));
     let mut rounds = 0;
     loop {

@@ -23,7 +23,7 @@ const FOLLOWED_MAX: usize = 100_000;
 /// Maximum number of problems that the node's provisioning notice describes.
 const PROBLEMS_MAX: usize = 3;
 
-/// How long a worker may take to connect after `start`: a virtual machine takes minutes.
+/// How long a worker may take to connect after `start`. A virtual machine needs minutes to boot.
 const START_MAX: Duration = Duration::from_secs(10 * 60);
 
 /// How long a worker may be disconnected before its machine is stopped: enough for a reboot.
@@ -35,8 +35,8 @@ const STOP_MAX: Duration = Duration::from_secs(2 * 60);
 /// Backoff before another attempt to drain an idle worker whose replicas cannot move.
 const PINNED_RETRY: Duration = Duration::from_secs(30);
 
-/// If instances still wait after a worker has been idle for this long, they cannot use it, so starting more
-/// workers of its kind would not help.
+/// How long a worker may be idle while job instances wait. After that, the instances are assumed to be unable
+/// to use this kind of worker, so no more workers are started for them.
 const USED_WITHIN: Duration = Duration::from_secs(60);
 
 /// A snapshot of the cluster state that provisioning decisions are based on.
@@ -164,8 +164,8 @@ impl Plan {
         !std::mem::replace(&mut machine.is_pinned, true)
     }
 
-    /// Returns a worker to service after a failed drain. The long backoff keeps it available most of the
-    /// time.
+    /// Returns a worker to service after a failed drain. The next drain waits for the maximum backoff, so
+    /// that the worker accepts tasks most of the time.
     pub(super) fn handle_drain_failed(&mut self, now: Instant, worker: &NodeId) {
         if let Some(machine) = self.machines.get_mut(worker) {
             machine.state = State::Serving { idle_since: None };
@@ -307,7 +307,7 @@ impl Plan {
     }
 
     fn scale_up(&mut self, now: Instant, needed: usize, mut new_name: impl FnMut() -> NodeId) -> Vec<Order> {
-        // Each worker that is starting or idle takes one of the waiting instances.
+        // Assume that each starting or idle worker will take one of the waiting instances.
         let is_free =
             |state| matches!(state, State::Starting { .. } | State::Serving { idle_since: Some(_) });
         let free = self.usable().filter(|machine| is_free(machine.state)).count();

@@ -17,11 +17,12 @@ struct World {
     machines: BTreeSet<NodeId>,
     started: usize,
     stops: usize,
-    /// Whether new workers connect, take waiting instances, and store replicas.
+    /// Whether new workers connect. The next two fields are whether they take waiting instances and store
+    /// replicas.
     connects: bool,
     takes_work: bool,
     has_data: bool,
-    /// Whether drains finish immediately, and whether `stop` succeeds.
+    /// Whether drains finish immediately. `stop_works` is whether `stop` succeeds.
     drains_end: bool,
     stop_works: bool,
 }

@@ -83,7 +83,7 @@ impl Logs {
             errln!("phalanx: job {} has no recorded failed attempts", self.job);
         }
         for (record, attempt) in attempts {
-            // One at a time, so that the output of each attempt follows its heading.
+            // Read one attempt at a time, so that the output of each attempt follows its heading.
             match history.open(record, attempt, &calls).await {
                 Some(tail) => tails.read(tail, worker),
                 None => drop(printer.unreadable.insert(record.instance.to_string())),
