@@ -42,9 +42,9 @@ impl Seams<'_> {
     }
 }
 
-/// The cryptography provider for TLS. The default is ring. A build can substitute a validated module, and a
-/// simulator one with seeded keys. The provider must support TLS 1.3 with Ed25519 and AES-128-GCM, which
-/// QUIC's initial packets use.
+/// The cryptography provider for TLS, which is ring by default. A build can substitute a validated module,
+/// and a simulator can substitute a provider with seeded keys. The provider must support TLS 1.3 with
+/// Ed25519, and also AES-128-GCM because QUIC's initial packets use that cipher.
 #[derive(Clone)]
 pub struct TlsProvider(pub(crate) Arc<CryptoProvider>);
 

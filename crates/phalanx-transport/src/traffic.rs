@@ -34,10 +34,12 @@ impl StreamsMax {
     }
 }
 
-/// Returns how many streams a peer with the role `theirs` may have open at a node with the role `ours`. QUIC
-/// allocates state for each allowed stream, used or not: 86 kB per link end for 1,024 streams, 21 kB for 256,
-/// and 1.4 kB for 24. A control node has thousands of links to workers, which open only their session's
-/// lanes, but only about a hundred to other control nodes.
+/// Returns how many streams a peer with the role `theirs` may have open at a node with the role `ours`.
+///
+/// The limits are kept low because QUIC allocates state for each allowed stream, used or not: 86 kB per link
+/// end for 1,024 streams, 21 kB for 256, and 1.4 kB for 24. Workers get few streams, because a control node
+/// has thousands of links to them and they open only their session's lanes. Control nodes get more, because
+/// there are only about a hundred of them.
 fn opened_max(ours: Role, theirs: Role) -> u16 {
     match (ours, theirs) {
         (Role::Control, Role::Control) => 1024,

@@ -191,7 +191,8 @@ on_every_carrier! {
         assert_eq!(receiver.next(&CAPS).await, Ok(Some(Frame::new(1, "still here"))));
     }
 
-    /// `next` is cancelled repeatedly while a long frame arrives in pieces.
+    /// `next` is cancelled repeatedly while a long frame arrives in pieces. The frame must still be received
+    /// intact.
     async fn cancelled_receive_loses_no_data(ends: Ends) {
         let large = Frame::new(2, vec![7; 3_000_000]);
         let (mut sender, _receiver) = ends.a.open(Lane::Bulk).await.unwrap();

@@ -96,7 +96,7 @@ impl NodeCache {
         let mut client = connector.shared_client().await?;
         let nodes = client.nodes().await?;
         let status = client.status().await?;
-        // An older node closes the connection on this request.
+        // An older node closes the connection on this request, in which case no missing workers are listed.
         let missing = client.missing().await?.unwrap_or_default();
         Ok(last.insert(Arc::new(Snapshot { status, nodes, missing, at, changes })).clone())
     }

@@ -9,7 +9,8 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
 use tokio::time::{Instant, timeout};
 
-/// How long the server waits for each mebibyte, so that a slow client cannot hold its share of memory forever.
+/// How long the server waits for each mebibyte of a body, so that a slow client cannot hold its reserved
+/// memory forever.
 const MEBIBYTE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The memory to reserve for a body that is too large to buffer, and is relayed as it arrives.

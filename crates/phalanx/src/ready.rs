@@ -20,8 +20,8 @@ use crate::worker::Worker;
 /// How long a worker without a discovery strategy waits for a control node to connect to it.
 const LINK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long discovery may take to find a control node. This is longer than the worker takes to report why the
-/// discovered ones are unreachable.
+/// How long discovery may take to find a control node. This is longer than the worker takes to report why
+/// discovered nodes are unreachable, so that the caller gets that report instead.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// How long a worker waits for an owner after reaching a control node. The control nodes of a new cluster
@@ -141,8 +141,8 @@ impl Readiness {
     }
 }
 
-/// Waits until a worker should have an owner or a reported reason for having none, and returns the error for
-/// when it has neither.
+/// Waits for the time within which a worker should get an owner or report why it has none. Returns the error
+/// to use if neither has happened by then.
 async fn timeout_error(has_strategy: bool, links: &SharedLinks) -> ReadyError {
     sleep(if has_strategy { DISCOVERY_TIMEOUT } else { LINK_TIMEOUT }).await;
     if !links.lock().has_any() {

@@ -1,5 +1,5 @@
 //! The builder settings and first startup steps that control nodes and workers share: choosing a name and a
-//! boot, and binding the socket.
+//! generation, and binding the socket.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -125,7 +125,7 @@ pub(crate) struct Setup {
     error: Option<StartError>,
 }
 
-/// An idle node that has a name, a boot and a bound socket.
+/// An idle node that has a name, a generation and a bound socket.
 pub(crate) struct Base {
     pub(crate) boot: Boot,
     pub(crate) endpoint: Endpoint,
@@ -194,7 +194,7 @@ impl Setup {
         self.error.get_or_insert(error.into());
     }
 
-    /// Chooses the node's name and boot, and binds its socket.
+    /// Chooses the node's name and generation, and binds its socket.
     pub(crate) async fn prepare(self, role: Role) -> Result<Base, StartError> {
         if let Some(error) = self.error {
             return Err(error);
@@ -222,7 +222,8 @@ impl Setup {
         let cluster_id = ClusterId::derive(&self.cluster, &self.credential).map_err(BindError::from)?;
         let mut config = self.config.endpoint;
         if role == Role::Worker {
-            // Workers only dial out, and advertise their own address only over QUIC.
+            // Workers need no TCP listener, because they only dial out and advertise their own address only
+            // over QUIC.
             (config.listen_tls, config.listen_websocket) = (false, false);
         }
         let local = LocalNode { cluster: self.cluster.clone(), boot: boot.clone(), role };
@@ -319,13 +320,13 @@ impl Base {
     }
 }
 
-/// Returns the node's new boot, and the generation of its previous boot if one is stored. The name is the
+/// Returns the node's name and new generation, and its previous generation if one is stored. The name is the
 /// given one, the stored one or a random one, in that order. The new generation is greater than the stored
 /// one, and is persisted before use.
 ///
 /// The node starts even if the store cannot be written, for example on a full disk. The wall clock then makes
-/// the next generation greater. If the clock has also gone back, peers reject that boot and report the
-/// generation that it must exceed.
+/// the next generation greater. If the clock has also gone back, peers reject the restarted node and report
+/// the generation that it must exceed.
 async fn boot(
     given: Option<NodeId>,
     environment: &Environment,
@@ -347,7 +348,7 @@ async fn boot(
         Ok(store.read(name)?.and_then(|bytes| bytes.try_into().ok()).map(u64::from_le_bytes))
     };
     let last = number(stored::GENERATION)?;
-    // Versions before 0.1.3 stored one number for both.
+    // Versions before 0.1.3 stored only `GENERATION`, which also served as `BOOT`.
     let previous = number(stored::BOOT)?.or(last).map(Generation::from_u64);
     let random = (environment.entropy.bits64() & 0xffff) as u16;
     if let (true, Some(last)) = (planted!("same-generation"), last) {

@@ -9,8 +9,8 @@ use crate::close::CloseReason;
 
 /// The length of a frame header.
 pub(crate) const HEADER_BYTES: usize = 11;
-/// The maximum body of a data frame. With its header it fills one TLS record, so higher-priority data waits
-/// for at most one record.
+/// The maximum body size of a data frame. A full frame with its header fills exactly one TLS record, so
+/// higher-priority data waits for at most one record.
 pub(crate) const CHUNK_BYTES_MAX: usize = 16 * 1024 - HEADER_BYTES;
 /// The maximum body of a close frame: a four-byte code and the detail text.
 pub(crate) const CLOSE_BYTES_MAX: usize = 4 + CloseReason::DETAIL_BYTES_MAX;

@@ -30,8 +30,8 @@ use tcp::TokioTcp;
 #[cfg(test)]
 pub(crate) use tcp::find as find_proxy;
 
-/// The maximum number of tries for a send that fails because of an earlier datagram. Each failure clears one
-/// error. More errors than this indicate a flood, and the datagram is dropped.
+/// The maximum number of tries for a send that fails with an error left by an earlier datagram. Each failed
+/// try clears one such error. More errors than this indicate a flood, so the datagram is then dropped.
 const TRIES_MAX: usize = 4;
 
 /// How long to wait on a full send buffer once tokio's write readiness is unreliable. This is one sixteenth
@@ -39,8 +39,8 @@ const TRIES_MAX: usize = 4;
 const FULL_BUFFER_BACKOFF: Duration = Duration::from_millis(1);
 
 /// Whether one receive call fills as many buffers as it can (`recvmmsg`). If so, a short batch means that the
-/// socket is drained, and the next call can be skipped. That call would add 5% to the time of a small
-/// request.
+/// socket is drained, so no extra call is needed to get `WouldBlock`. The extra call would add 5% to the time
+/// of a small request.
 const RECEIVES_BATCHES: bool = cfg!(target_os = "linux");
 
 /// The real network. Sockets must be bound inside a tokio runtime with I/O enabled.

@@ -11,8 +11,8 @@ use crate::canonical::canonical;
 const HEADERS_BYTES: usize = 28;
 
 /// Returns the largest datagram that can be sent to `towards` without fragmentation. Returns `None` for
-/// public addresses, because internet paths carry 1,500 bytes whatever the first hop supports. Also returns
-/// `None` for IPv6, whose MTU cannot be queried without custom C code.
+/// public addresses, because internet paths carry only 1,500 bytes even if the first hop supports more. Also
+/// returns `None` for IPv6, whose MTU cannot be queried without custom C code.
 pub(super) fn datagram_bytes_max(towards: SocketAddr) -> Option<usize> {
     let towards = canonical(towards);
     let IpAddr::V4(ip) = towards.ip() else { return None };

@@ -32,7 +32,8 @@ pub(super) struct TokioTcp;
 impl Tcp for TokioTcp {
     fn listen(&self, listen: SocketAddr) -> io::Result<Box<dyn TcpListener>> {
         let socket = socket(listen)?;
-        // Otherwise a restarted node would have to wait until its previous connections have timed out.
+        // Without `SO_REUSEADDR`, a restarted node could not bind the port until its previous connections had
+        // timed out.
         #[cfg(unix)]
         socket.set_reuseaddr(true)?;
         socket.bind(listen)?;

@@ -54,7 +54,8 @@ async fn closed_port_is_reported_for_ipv4_and_ipv6() {
     assert_eq!(timeout(TIMEOUT, socket.unreachable()).await, Ok(mapped));
 }
 
-/// The error for one datagram fails the next system call, which may be for another peer.
+/// The ICMP error for one datagram fails the next system call, which may be for another peer. That peer's
+/// datagram must still be delivered.
 #[tokio::test]
 async fn icmp_errors_do_not_affect_other_peers() {
     let (socket, peer, gone) = (bind("127.0.0.1:0"), bind("127.0.0.1:0"), closed_port("127.0.0.1"));
@@ -110,7 +111,8 @@ async fn drained_error_queue_causes_no_busy_loop() {
     assert!(woken <= 2, "{woken} spurious wake-ups");
 }
 
-/// After an error, tokio considers the socket permanently writable. Waiting for buffer space must still wait.
+/// After a socket error, tokio considers the socket permanently writable. `writable` must still wait while
+/// the send buffer is full.
 #[tokio::test]
 async fn writable_waits_on_full_buffer_after_an_error() {
     let (socket, gone) = (bind("127.0.0.1:0"), closed_port("127.0.0.1"));

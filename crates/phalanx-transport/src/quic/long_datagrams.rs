@@ -1,5 +1,5 @@
 //! Support for datagrams above the usual Ethernet size on paths that allow them: loopback and networks with
-//! jumbo frames. Both ends then process one packet where they would otherwise process three.
+//! jumbo frames. One large datagram replaces about three ordinary ones, so both ends process fewer packets.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -28,8 +28,8 @@ pub(crate) struct ConfigPair {
 /// The QUIC settings for connections whose path supports large datagrams.
 pub(crate) struct LongDatagrams {
     pub(crate) socket: Arc<Adapter>,
-    /// The settings for loopback, which start at the large size. The MTU is known there, and a probe costs as
-    /// much as a handshake.
+    /// The settings for loopback, which start at the large size without probing. The loopback MTU is already
+    /// known, and a probe would cost as much as a handshake.
     pub(crate) loopback: ConfigPair,
     /// The settings for a network, which probe for the size because the path MTU may be smaller than the
     /// first hop's.

@@ -134,23 +134,25 @@ fn client(config: &EndpointConfig, role: Role, tls: &Tls, entropy: &Arc<dyn Entr
     client
 }
 
-/// The round-trip time assumed before the first measurement. With the 333 ms that RFC 9002 suggests, losing
-/// the first packet (for example because the peer has not started yet) costs one second, and losing the next
-/// costs three. On slower paths, this lower value costs one or two retransmissions.
+/// The round-trip time assumed before the first measurement. It is below the 333 ms that RFC 9002 suggests,
+/// so that a lost first packet (for example because the peer has not started yet) is resent sooner. With 333
+/// ms, the first loss costs one second and the next costs three. The price is one or two needless
+/// retransmissions on slower paths.
 const INITIAL_RTT: Duration = Duration::from_millis(100);
 
-/// The number of packets that the peer may receive before it must acknowledge them immediately. RFC 9000
-/// recommends two. Otherwise the acknowledgement goes with the peer's next packet, or after at most 25 ms. A
-/// packet with only an acknowledgement costs both ends as much as a dozen small calls.
+/// The number of packets that the peer may receive before it must send an acknowledgement at once. Below this
+/// number, the acknowledgement goes with the peer's next packet, or after at most 25 ms. This exceeds the two
+/// packets that RFC 9000 recommends, because a packet with only an acknowledgement costs both ends as much as
+/// a dozen small calls.
 const PACKETS_UNACKNOWLEDGED_MAX: u32 = 8;
 
-/// The minimum step of MTU discovery from 1,200 bytes to the common 1,452. It is large enough that the
-/// largest size is probed first. By default quinn would take four steps, each a packet of padding.
+/// The minimum step size of MTU discovery between 1,200 bytes and the common 1,452. The step is large enough
+/// that 1,452 is probed first. With its default step, quinn would send four probes, each a packet of padding.
 const MTU_CHANGE_MIN_BYTES: u16 = 127;
 
-/// The minimum step of MTU discovery up to [`LONG_DATAGRAM_BYTES`], which takes six probes. Reaching the
-/// 1,472 bytes that older peers accept takes two. If the path MTU is smaller than the first hop's, discovery
-/// settles on 1,361 bytes.
+/// The minimum step size of MTU discovery on paths that may allow [`LONG_DATAGRAM_BYTES`]. With this step,
+/// reaching that size takes six probes, and reaching the 1,472 bytes that older peers accept takes two. If
+/// the path MTU is smaller than the first hop's, discovery settles on 1,361 bytes.
 const LONG_MTU_CHANGE_MIN_BYTES: u16 = 136;
 
 fn default_discovery() -> MtuDiscoveryConfig {
@@ -196,9 +198,9 @@ fn idle_timeout(wanted: Duration) -> IdleTimeout {
     IdleTimeout::try_from(wanted).unwrap_or_else(|_| IdleTimeout::from(VarInt::MAX))
 }
 
-/// Raises the window and stream limit for an authenticated peer. `signals_max` is the number of extra streams
-/// for negotiating a bulk connection. The acceptor also adds one for the handshake stream, which is still
-/// closing, because QUIC returns stream credit only once an eighth of the limit is free.
+/// Raises the receive window and stream limit for an authenticated peer. `signals_max` is the number of extra
+/// streams for negotiating a bulk connection. The acceptor also allows one extra stream to make up for the
+/// closing handshake stream, because QUIC returns stream credit only once an eighth of the limit is free.
 pub(crate) fn raise_limits(
     connection: &quinn::Connection,
     end: End,
@@ -232,8 +234,9 @@ impl ConnectionIdGenerator for RandomIds {
     }
 }
 
-/// A time source for quinn that follows tokio's clock, which a simulation controls. quinn needs wall-clock
-/// time only for the age of retry tokens, and only this boot of this node reads those.
+/// A time source for quinn that follows tokio's clock, which a simulation controls. Real wall-clock time is
+/// not needed: quinn uses this only for the age of retry tokens, which only the process that issued them
+/// reads.
 struct SinceStart(Instant);
 
 impl TimeSource for SinceStart {

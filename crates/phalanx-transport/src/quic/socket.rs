@@ -138,8 +138,8 @@ impl AsyncUdpSocket for Adapter {
         self.socket().as_ref().map_or(1, |socket| socket.transmit_segments_max())
     }
 
-    /// Returns the capped segment count, since each quinn endpoint allocates buffers for this many
-    /// maximum-size datagrams.
+    /// Returns the number of datagrams per receive buffer. The number is capped, because each quinn endpoint
+    /// allocates buffers for this many maximum-size datagrams.
     fn max_receive_segments(&self) -> usize {
         self.socket().as_ref().map_or(1, |socket| socket.receive_segments_max()).min(SEGMENTS_MAX)
     }

@@ -1,5 +1,5 @@
-//! Buffers reads beyond the 4 KiB that the TLS library requests. At high throughput, each such system call
-//! costs as much as processing the data it returns.
+//! Reads ahead from a TCP connection, because the TLS library requests only 4 KiB at a time. At high
+//! throughput, a system call for 4 KiB costs as much as processing the data that it returns.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;

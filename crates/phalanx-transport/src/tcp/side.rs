@@ -190,8 +190,8 @@ impl TcpSide {
             Ok(None) => self.connect_tcp(address).await?,
             Err(why) => {
                 tracing::debug!(%address, %why, "cannot connect through the proxy; trying a direct connection");
-                // Some proxies only serve external hosts, even though `NO_PROXY` has no entry for internal
-                // ones.
+                // Try a direct connection, because some proxies serve only external hosts and `NO_PROXY` may
+                // not list the internal ones.
                 let rest = deadline.saturating_duration_since(Instant::now()).min(DIRECT_TIMEOUT);
                 let direct = timeout(rest, self.connect_tcp(address)).await;
                 direct.ok().and_then(Result::ok).ok_or(DialError::Unreachable { address, why })?

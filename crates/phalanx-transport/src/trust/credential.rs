@@ -371,8 +371,9 @@ impl Credential {
         self.keys().control_public
     }
 
-    /// Signs the current public key with the secret whose public key is `by`. This lets a certificate holder,
-    /// which knows only one key, trust the new secret. Returns `None` if that secret is no longer valid.
+    /// Signs the current secret's public key with the secret whose public key is `by`. The signature lets a
+    /// certificate holder that knows only `by` trust the current secret. Returns `None` if the secret of `by`
+    /// is no longer valid.
     #[must_use]
     pub fn vouch(&self, by: &[u8; KEY_BYTES]) -> Option<Vec<u8>> {
         let (all, current) = (self.all(), self.present_public());
@@ -396,8 +397,8 @@ impl Credential {
         Self::from_keys(self.0.first.clone(), Arc::new([keys.clone()]))
     }
 
-    /// Returns a credential with only the secret that the peer used, so that the response uses the same one.
-    /// Keeps all secrets if none matches.
+    /// Returns a credential with only the secret that the peer authenticated with, so that this node responds
+    /// with the same secret. Keeps all secrets if none matches.
     pub(crate) fn used_by(
         &self,
         cluster: &str,

@@ -163,8 +163,8 @@ impl Login {
         &self.certificate
     }
 
-    /// Returns the secret text form, to be stored in a file that only its owner can read. The name
-    /// discourages accidental use.
+    /// Returns the secret text form, to be stored in a file that only its owner can read. The method is named
+    /// `expose` to discourage accidental use.
     #[must_use]
     pub fn expose(&self) -> String {
         let mut stored = StoredLogin {

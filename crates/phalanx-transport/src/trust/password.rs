@@ -1,9 +1,9 @@
 //! Derives a cluster secret from a password, for clusters whose nodes cannot be given a secret file.
 //!
 //! An attacker who gets a node to dial them, or who dials one and waits, obtains a signature against which to
-//! test guesses. A random 128-bit secret withstands that, but a password does not, so each guess is made
-//! expensive with argon2id (RFC 9106), using the second recommended option of section 4: 64 MiB and three
-//! passes. The derivation runs once at startup and never on input from the network.
+//! test guesses offline. A random 128-bit secret withstands such guessing, but a password does not. So each
+//! guess is made expensive with argon2id, using the second recommended option in RFC 9106, section 4: 64 MiB
+//! and three passes. The derivation runs once at startup and never on input from the network.
 //!
 //! The salt is a fixed label plus the cluster name, because every node must derive the same secret without
 //! contacting another. Two clusters with the same name and password therefore share a secret, and guesses can
@@ -108,8 +108,8 @@ mod tests {
     use crate::{ClusterId, Credential};
 
     /// The derivation is part of the wire format, since all versions must derive the same keys from a
-    /// password. The secret was cross-checked with the argon2 reference implementation, and the ID pins the
-    /// control public key.
+    /// password. The expected secret was cross-checked with the argon2 reference implementation. The expected
+    /// cluster ID also pins the control public key, from which it is derived.
     #[test]
     fn keys_are_pinned() {
         let secret = Secret::from_password("media", "correct horse battery staple").unwrap();

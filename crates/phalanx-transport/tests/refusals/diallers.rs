@@ -95,7 +95,8 @@ async fn invalid_proofs_are_refused() {
     assert_eq!(attack(Progress::Hello, changed).await, HandshakeError::WrongSecret);
 }
 
-/// The counterpart for a listening node of the same test in [`listeners`](crate::listeners).
+/// A listening node must report the dialler's close reason even if the handshake stream ends first.
+/// [`listeners`](crate::listeners) has the same test for a dialling node.
 #[tokio::test]
 async fn close_reason_is_reported_even_if_the_stream_ends_first() {
     let (victim, raw) = (Victim::new(), RawEndpoint::new());
@@ -108,7 +109,8 @@ async fn close_reason_is_reported_even_if_the_stream_ends_first() {
     assert_eq!(victim.errors(), [HandshakeError::WrongSecret]);
 }
 
-/// Replays the proof from an earlier connection of the same node to the same victim, with the same hello.
+/// A proof replayed from the same node's earlier connection to the victim must be refused, even with the same
+/// hello.
 #[tokio::test]
 async fn replayed_proof_is_refused() {
     let (victim, raw) = (Victim::new(), RawEndpoint::new());
@@ -134,7 +136,8 @@ async fn unsupported_wire_version_is_refused() {
     assert_eq!(victim.refuses(&stream).await, error);
 }
 
-/// The attacker claims the victim's name and generation, as if the victim had dialled itself.
+/// A dialler that claims the victim's name and generation, as if the victim had dialled itself, must be
+/// refused.
 #[tokio::test]
 async fn dialler_claiming_the_victims_identity_is_refused() {
     let (victim, raw) = (Victim::new(), RawEndpoint::new());

@@ -30,7 +30,8 @@ fn default_limits_match_the_documentation() {
     assert_eq!(MESSAGE_BYTES_MAX, 4096);
 }
 
-/// The steps: no stream, an empty stream, half a length prefix, half a hello, and a hello without a proof.
+/// A dialler must time out wherever it stalls: with no stream, an empty stream, half a length prefix, half a
+/// hello, or a hello without a proof.
 #[tokio::test]
 async fn dialler_that_stalls_at_any_step_times_out() {
     for step in 0..5 {
@@ -51,7 +52,8 @@ async fn dialler_that_stalls_at_any_step_times_out() {
     }
 }
 
-/// The steps: no message, a hello without a proof, and a proof without a verdict.
+/// A dial must time out wherever the listener stalls: with no message, a hello without a proof, or a proof
+/// without a verdict.
 #[tokio::test]
 async fn listener_that_stalls_at_any_step_times_out() {
     for honest_messages in 0..3 {
@@ -167,7 +169,7 @@ async fn handshake_slots_are_bounded_and_released() {
     let friend = Victim::named("friend", &secret, EndpointConfig::default());
     let mut stallers = Vec::new();
     for _ in 0..slots {
-        // From the third on, each must first pass address validation.
+        // The third and later diallers must first pass address validation.
         stallers.push(victim.while_listening(raw.try_dial(victim.address())).await.unwrap());
     }
     let (dialled, accepted) = tokio::join!(friend.endpoint.dial(victim.address()), victim.endpoint.accept());

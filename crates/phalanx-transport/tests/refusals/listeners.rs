@@ -95,6 +95,7 @@ async fn every_invalid_third_message_is_refused() {
 }
 
 /// The end of the stream and the close are sent in separate packets, so a refused peer may see either first.
+/// The close reason must be reported in both cases.
 #[tokio::test]
 async fn close_reason_is_reported_even_if_the_stream_ends_first() {
     let (victim, raw) = (Victim::new(), RawEndpoint::new());

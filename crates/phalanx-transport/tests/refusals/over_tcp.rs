@@ -37,7 +37,7 @@ async fn dial(address: SocketAddr, protocol: &[u8]) -> std::io::Result<TlsStream
 /// Reads everything until the connection ends.
 async fn read_remaining(stream: &mut (impl AsyncReadExt + Unpin)) -> Vec<u8> {
     let mut bytes = Vec::new();
-    // An end without a TLS close notification counts too.
+    // Ignore errors, so that a connection that ends without a TLS close notification also counts as ended.
     let _ = stream.read_to_end(&mut bytes).await;
     bytes
 }
@@ -110,7 +110,8 @@ async fn other_alpn_protocol_or_http_path_is_refused() {
     victim.assert_no_admission();
 }
 
-/// A man in the middle has a TLS session with each of two valid nodes, and relays every byte unchanged.
+/// A man in the middle has a TLS session with each of two valid nodes, and relays every byte unchanged. The
+/// handshake must fail.
 #[tokio::test]
 async fn relayed_handshake_is_refused_over_tcp() {
     let secret = Secret::generate(&SystemEntropy::new());

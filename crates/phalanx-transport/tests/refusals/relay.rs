@@ -1,5 +1,6 @@
 //! Tests a man in the middle that has a TLS session with each of two valid nodes and relays every message
-//! unchanged. Both proofs are genuine, but each is bound to a different session.
+//! unchanged. Both proofs are genuine, but the handshake must fail because each is bound to a different
+//! session.
 
 use phalanx_transport::{EndpointConfig, HandshakeError, Secret, SystemEntropy};
 

@@ -16,7 +16,8 @@ use crate::request::ApiRequest;
 use crate::response::{Rows, error_with_status, json_response, page};
 use crate::route::{Route, Verb, optional, required};
 
-/// Headers that make a write conditional or partial. Ignoring one would overwrite what the client wants to keep.
+/// Request headers that make a write conditional or partial. Such writes are refused, because ignoring the
+/// header would overwrite data that the client wants to keep.
 const WRITE_CONDITIONS: [HeaderName; 4] =
     [header::IF_MATCH, header::IF_NONE_MATCH, header::IF_UNMODIFIED_SINCE, header::CONTENT_RANGE];
 
@@ -118,7 +119,9 @@ async fn list(request: ApiRequest) -> Result<Response, Trouble> {
         let slash = name.strip_prefix(&prefix).and_then(|rest| rest.find('/')).filter(|_| is_delimited);
         let (key, row) = match slash.map(|at| &name[..=prefix.len() + at]) {
             Some(directory) => {
-                // Names that are too long for this, or sort after it, are skipped one by one below.
+                // Skip the rest of the directory by seeking past its name followed by `char::MAX`. If that
+                // name is too long, or some objects sort after it, the check below skips the objects one by
+                // one.
                 if let Ok(end) = ObjectName::new(&format!("{directory}{}", char::MAX)) {
                     listing.skip_past(&end);
                 }

@@ -71,8 +71,9 @@ async fn content(method: &Method, reading: Reading, range: Range<u64>) -> Result
     let mut reading = reading.range(range);
     let mut response = Response::new(Body::empty());
     if method != Method::HEAD {
-        // An object that fails at once gets an error status. A later failure ends the connection short of the length, because the last
-        // chunk comes only after everything is verified.
+        // Read the first chunk before responding, so that an immediate failure gets an error status. A later
+        // failure closes the connection before `Content-Length` is reached, because the last chunk is sent
+        // only after the whole object is verified.
         let first = reading.next().await?;
         let rest = stream::try_unfold(reading, |mut reading| async move {
             Ok::<_, DataError>(reading.next().await?.map(|chunk| (chunk, reading)))

@@ -18,8 +18,8 @@ use crate::request::ApiRequest;
 use crate::response::{Rows, json_response, page};
 use crate::route::{Parameter, Route, optional, required};
 
-/// The maximum number of workers that are all queried. Beyond it, a list of running tasks skips the workers
-/// that last reported none.
+/// The maximum number of workers for which a task list queries every worker. In a larger cluster, a list of
+/// running tasks skips the workers that last reported no tasks.
 const WORKERS_ALL_MAX: usize = 256;
 
 /// The maximum age of the cached worker list.
@@ -102,7 +102,8 @@ impl TaskFilter {
             && self.after.as_ref().is_none_or(|(node, task)| (worker, &row.task) > (node, task))
     }
 
-    /// Returns whether the task counts that workers report add up to this filter's total.
+    /// Returns whether the number of matching tasks can be computed by summing the task counts that workers
+    /// report.
     fn is_counted(&self) -> bool {
         self.class.is_none() && self.status.is_none() && self.which == Which::Running
     }

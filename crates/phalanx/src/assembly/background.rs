@@ -208,8 +208,8 @@ impl BackgroundTasks {
     }
 }
 
-/// Keeps the link table informed of the offset to the majority's clock, against which it validates the
-/// generations of workers.
+/// Passes the offset between this node's clock and the majority's to the link table, which uses it to reject
+/// worker generations that are far in the future.
 async fn follow_time(links: SharedLinks, mut sync_state: watch::Receiver<SyncState>) {
     loop {
         let minutes = sync_state.borrow_and_update().time_ahead_minutes;

@@ -92,7 +92,7 @@ impl TableMirrors {
         }
     }
 
-    /// Declares all metadata tables of a control node, and attaches the mirrors to theirs.
+    /// Declares all metadata tables of a control node, and attaches each mirror to its table.
     fn tables(&self) -> Tables {
         let job_tables = jobs::TABLES.into_iter().fold(Tables::default(), Tables::with);
         job_tables

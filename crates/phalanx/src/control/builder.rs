@@ -54,8 +54,8 @@ node_builder!(ControlBuilder, "Sets the address to bind the socket to. Defaults 
 
 impl ControlBuilder {
     /// Sets the addresses at which other nodes reach this one, in order of preference. Defaults to the listen
-    /// address. If that covers all interfaces, the node detects its addresses from the machine's interfaces
-    /// and from where other control nodes see it, and updates them when they change.
+    /// address. If the node listens on all interfaces, it instead detects its addresses from the machine's
+    /// interfaces and from the addresses at which other control nodes see it, and keeps them up to date.
     pub fn advertise(mut self, addresses: impl IntoIterator<Item = Address>) -> Self {
         match AddressList::new(addresses) {
             Ok(addresses) => self.addresses = Some(addresses),

@@ -1,8 +1,8 @@
 //! The [`Control`] handle. A control node discovers the other control nodes, shares the workers with them,
 //! and serves any call.
 //!
-//! This file has the accessors for status and events. `workers` queries workers and their tasks, `builder`
-//! starts a control node, and `shutdown` stops it.
+//! This file has the accessors for status and events, and the queries about workers and their tasks.
+//! `builder` starts a control node, and `shutdown` stops it.
 
 mod builder;
 mod shutdown;
@@ -286,9 +286,9 @@ impl Control {
 
     /// Waits until the node stops. Cancellation safe.
     ///
-    /// The node can stop on its own, and logs the reason. This happens if it is removed from the cluster, or
-    /// if another control node knows a later boot of it, for example because its clock is behind and its
-    /// store is not persistent. Applications should wait on this and restart the node.
+    /// The node can stop on its own, and then logs the reason. It stops if it is removed from the cluster, or
+    /// if another control node knows a later generation of it. The latter can happen if its clock is behind
+    /// and its store is not persistent. Applications should wait on this method and restart the node.
     pub async fn stopped(&self) {
         self.node.spawn.stopped().await;
     }
@@ -393,11 +393,13 @@ impl Control {
         self.handles.service.task_ending(worker, task)
     }
 
-    /// Sets a worker's labels persistently. The worker's owner applies them shortly afterwards, and again
-    /// whenever the worker attaches with different ones. So they override the worker's configured labels
-    /// shortly after each start, and labels that the worker or a handle sets last at most until it attaches
-    /// again. A disconnected worker gets them when it connects. The labels are replicated to all control
-    /// nodes and persisted. Of two concurrent changes, the later one wins.
+    /// Sets a worker's labels persistently. The labels are replicated to all control nodes and persisted. Of
+    /// two concurrent changes, the later one wins.
+    ///
+    /// The worker's owner applies the labels shortly afterwards, or when a disconnected worker next connects.
+    /// It applies them again whenever the worker attaches with different labels. As a result, they override
+    /// the worker's configured labels shortly after each start, and they replace any labels set by the worker
+    /// or through a handle when the worker next attaches.
     ///
     /// Returns once this node has recorded the labels. They reach the other control nodes shortly afterwards.
     /// If the future is dropped, the change may or may not be applied.

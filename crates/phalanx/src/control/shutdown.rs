@@ -41,8 +41,8 @@ impl Control {
     pub async fn drain(&self, options: DrainOptions) -> Drain {
         // If membership has stopped, there is no node to notify and no worker left to hand over.
         if self.handles.membership.drain().await.is_ok() {
-            // The proxy shards get the new ownership before this watch does, so every later request to them
-            // sees it.
+            // Wait until the ownership shows this node as leaving. The proxy shards get the new ownership
+            // before this watch does, so every later request to them sees it too.
             let _ = self.handles.ownership.clone().wait_for(Ownership::is_leaving).await;
         }
         self.handles.service.drain(options)
@@ -83,7 +83,8 @@ impl Control {
                 "timed out withdrawing this node's discovery announcements; they will expire later"
             );
         }
-        // The application may have written more in the meantime. Acknowledged writes must survive a restart.
+        // Flush again, because the application may have written more during shutdown, and acknowledged writes
+        // must survive a restart.
         ShutdownStage::Store.run(me, self.flush_store()).await;
         ShutdownStage::Topics.run(me, self.handles.topics.end()).await;
         self.node.stop().await;

@@ -14,8 +14,8 @@ use crate::shared::tables::{Mirror, TableSpec};
 
 /// The metadata table of each set's policy. The last writer wins.
 pub(crate) const POLICIES: TableSpec = ("data-sets", Rule::LastWriter);
-/// The metadata table of each set's replica sets. The last writer wins. If it is outdated, the workers report
-/// newer replica sets.
+/// The metadata table of each set's replica sets. The last writer wins. If an entry is outdated, the workers
+/// report the newer replica sets.
 pub(crate) const REPLICA_SETS: TableSpec = ("data-places", Rule::LastWriter);
 
 /// The stored encoding of the replica sets of all shards of a set. Each worker's name appears only once.

@@ -266,14 +266,17 @@ impl DataSets {
         coordinator.orphans(&self.0.catalog.list().into_iter().map(|(set, _)| set).collect())
     }
 
-    /// Records an orphaned set, and returns it as the workers described it. A known set is left as it is, and gives `None`.
+    /// Adopts an orphaned set by recording it in the cluster metadata, and returns it as the workers
+    /// described it. If the set is already known, changes nothing and returns `None`.
     ///
-    /// The set gets no retention, because the one that workers remember may be obsolete. Its replica count is that of its largest
-    /// replica set, which may be lower than the configured one was. Check both, and correct them with [`apply`](Self::apply).
+    /// The adopted set has no retention period, because the period that the workers remember may be obsolete.
+    /// Its replica count is the size of its largest replica set, which may be lower than the count that was
+    /// configured. Check both settings, and correct them with [`apply`](Self::apply).
     ///
     /// # Errors
-    /// [`SetChangeError::NotFound`] if no worker holds the set, and [`SetChangeError::Removed`] if it is known as removed. Unless
-    /// `force` is set: [`SetChangeError::WorkersUnreachable`], [`SetChangeError::ShardsMissing`] and [`SetChangeError::RemovedSetHeld`].
+    /// Returns [`SetChangeError::NotFound`] if no worker holds the set, and [`SetChangeError::Removed`] if
+    /// the set is recorded as removed. Unless `force` is set, returns [`SetChangeError::WorkersUnreachable`],
+    /// [`SetChangeError::ShardsMissing`] or [`SetChangeError::RemovedSetHeld`] if adoption is unsafe.
     pub async fn adopt(&self, set: &SetName, force: bool) -> Result<Option<OrphanedSet>, SetChangeError> {
         let Some(orphan) = self.orphans().await.into_iter().find(|orphan| orphan.set == *set) else {
             return match self.0.catalog.set(set) {
@@ -295,9 +298,10 @@ impl DataSets {
         Ok(Some(orphan))
     }
 
-    /// Makes the unavailable shards of a set available with the data that is left, and returns them.
+    /// Makes the unavailable shards of a set available with the data that is left, and returns those shards.
     ///
-    /// Writes that only unreachable or emptied replicas had are missing afterwards. They reappear if such a worker returns with its disk.
+    /// Writes that were stored only on unreachable or emptied replicas are missing afterwards. They reappear
+    /// if a worker that stored them returns with its disk intact.
     ///
     /// # Errors
     /// See [`create`](Self::create).
@@ -330,7 +334,7 @@ impl DataSets {
 
 fn check_adoptable(orphan: &OrphanedSet) -> Result<(), SetChangeError> {
     let set = orphan.set.clone();
-    // This comes first, because it is the only case in which `force` deletes objects.
+    // Report this error first, because it is the only case in which `force` deletes objects.
     if !orphan.outdated.is_empty() {
         Err(SetChangeError::RemovedSetHeld { set, workers: orphan.outdated.iter().cloned().collect() })
     } else if !orphan.unreachable.is_empty() {

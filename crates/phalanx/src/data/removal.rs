@@ -1,4 +1,4 @@
-//! Finds the timestamp up to which the removal of a set must reach.
+//! Finds the newest write timestamp in a set, so that removing the set covers all of its objects.
 
 use std::collections::BTreeMap;
 
@@ -12,12 +12,12 @@ const MINUTE_MS: u64 = 60_000;
 /// The number of minutes in a day.
 const DAY: u64 = 24 * 60;
 
-/// The maximum number of pages to read from the newest minute. If there are more, the end of that minute is
-/// used.
+/// The maximum number of pages of entries to read for the latest minute that has writes. If that minute has
+/// more pages, its end is used as the newest timestamp.
 const PAGES_MAX: usize = 8;
 
-/// Returns the newest timestamp on any reachable replica, from the current minute on, or 0. It can be in the
-/// future if a writer's clock was ahead.
+/// Returns the newest write timestamp on any reachable replica, or 0 if none is in the current minute or
+/// later. The timestamp can be in the future if a writer's clock was ahead.
 pub(super) async fn newest_ms(cluster: &dyn Cluster, set: &SetName, known: &KnownSet) -> u64 {
     let mut by_worker: BTreeMap<&NodeId, Vec<(Part, &Orders)>> = BTreeMap::new();
     for (shard, orders) in Part::all().zip(&known.parts) {

@@ -181,7 +181,8 @@ impl RepairDriver {
         let RepairStep { shard, orders, worker, action } = work;
         match outcome {
             Ok(Outcome::Received(from, transferred)) => {
-                // A former replica with nothing left to transfer is released next.
+                // A transfer from a former replica counts as a change even if it copied nothing, because that
+                // replica can then be released.
                 self.has_changed |= transferred.entries > 0 || !orders.places.present.contains(&from);
                 self.core.handle_given(shard, &from, worker, transferred.number, transferred.entries);
                 self.context.stats.add_repaired(transferred.entries);
@@ -190,8 +191,8 @@ impl RepairDriver {
                 self.has_changed |= entries > 0;
                 if let Action::Fill(sources) = action {
                     self.has_changed = true;
-                    // A former replica takes no writes, so it has nothing left for the replica that it has
-                    // just filled.
+                    // A former replica takes no writes, so after the fill it has no more entries to transfer
+                    // to this worker.
                     for former in sources.iter().filter(|source| orders.places.former.contains(*source)) {
                         self.core.handle_given(shard, former, worker, orders.places.number, 0);
                     }

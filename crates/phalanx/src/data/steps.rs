@@ -62,7 +62,8 @@ impl RepairStep {
         std::iter::once(&self.worker).chain(source)
     }
 
-    /// Whether two steps must not run at once. A second fill would invalidate the token of the first.
+    /// Whether two steps must not run at once. A second fill of the same replica would invalidate the token
+    /// with which the first fill marks it as in sync.
     pub(super) fn duplicates(&self, other: &Self) -> bool {
         let are_fills = matches!((&self.action, &other.action), (Action::Fill(_), Action::Fill(_)));
         self.shard == other.shard && self.worker == other.worker && (are_fills || self.action == other.action)
@@ -157,9 +158,11 @@ pub(super) struct ReplicaSetChanges {
 }
 
 impl ReplicaSetChanges {
-    /// Sends the marks, and then persists the replica sets. Returns the shards that were changed.
+    /// Asks the workers to mark their replicas as filled or filling, and then persists the replica sets.
+    /// Returns the shards that were changed.
     ///
-    /// A shard that needs a filled replica and got none keeps its replica set, because nothing could ever fill the new one.
+    /// If a shard needs a replica marked as filled and no worker confirmed the mark, the shard keeps its old
+    /// replica set. The new one would have no source to fill from.
     pub(super) async fn publish(self, context: &DataContext, set: &SetName) -> Result<Vec<Part>, SetError> {
         let marking = self.marks.iter().map(|((worker, filled), shards)| async move {
             let request = Request::Mark { set: set.clone(), parts: shards.clone(), filled: *filled };
@@ -184,7 +187,8 @@ impl ReplicaSetChanges {
         if !changed.is_empty() {
             context.write_replica_sets(set, &all).await?;
             if !marked.is_empty() {
-                // After a crash, shards without a stored replica set would count as new and empty. A failed write is retried.
+                // Persist now, because after a crash a shard without a stored replica set would count as new
+                // and empty. A failed write is retried.
                 context.metadata.store().await;
             }
         }

@@ -21,9 +21,10 @@ const EVENTS_MAX: usize = 16_384;
 /// The maximum total size of the buffered application-defined events.
 const PAYLOAD_BYTES_MAX: usize = 8 << 20;
 
-/// How many event numbers each millisecond of a boot's start time is worth. A node's numbers overlap with
-/// those of its next boot only if it averages more events per millisecond than this. Numbers stay below 2^53,
-/// the exact range of JSON numbers, until the year 2255.
+/// The number of event numbers reserved per millisecond. A node's first event number is its start time in
+/// milliseconds multiplied by this. Numbers therefore overlap across a restart only if the node averages more
+/// events per millisecond than this. They stay below 2^53, the exact range of JSON numbers, until the
+/// year 2255.
 const NUMBERS_PER_MS: u64 = 1_000;
 
 /// The log of a node's latest events. Cheap to clone.
@@ -40,7 +41,7 @@ struct Inner {
 struct Ring {
     events: VecDeque<NumberedEvent>,
     payload_bytes: usize,
-    /// One less than the first event number of this boot.
+    /// One less than the first event number issued since the node started.
     floor: u64,
     last: u64,
     is_closed: bool,
@@ -86,7 +87,7 @@ impl EventLog {
         self.0.wall_clock.unix_ms()
     }
 
-    /// Creates the log of one boot. Its event numbers are higher than those of all earlier boots.
+    /// Creates the log for one run of a node. Its event numbers are higher than those of all earlier runs.
     pub(crate) fn new(generation: Generation, wall_clock: Arc<dyn WallClock>) -> Self {
         let floor = generation.unix_ms().saturating_mul(NUMBERS_PER_MS);
         let (events, counts) = (VecDeque::new(), EventCounts::default());
@@ -145,7 +146,7 @@ impl EventLog {
         let unix_ms = self.0.wall_clock.unix_ms();
         let oldest = ring.events.front().map_or(ring.last + 1, |event| event.number);
         if after > ring.last || (after < ring.floor && after > 0) {
-            // The number comes from another boot or another node.
+            // The number was issued before a restart, or by another node.
             let event = ClusterEvent::Gap { after };
             return Read::Event(NumberedEvent { number: oldest - 1, unix_ms, event });
         }

@@ -25,7 +25,8 @@ pub enum ClusterEvent {
         worker: NodeId,
         /// The worker's new status.
         status: NodeStatus,
-        /// The fence under which this node hosts the worker, or `None` if it does not host it.
+        /// The fencing token under which this node hosts the worker, or `None` if it does not host the
+        /// worker.
         hosted: Option<Fence>,
     },
     /// The labels of a worker that this node hosts changed.
@@ -105,8 +106,8 @@ pub enum ClusterEvent {
         /// The number of missed events.
         count: u64,
     },
-    /// The subscriber resumed from an event number that this boot of this node did not issue. Any number of
-    /// events may be missing before the next one.
+    /// The subscriber resumed from an event number that this node has not issued since it last started. Any
+    /// number of events may be missing before the next one.
     Gap {
         /// The event number from which the subscriber tried to resume.
         after: u64,

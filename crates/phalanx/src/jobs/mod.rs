@@ -220,7 +220,8 @@ impl Jobs {
     /// instances are not affected.
     ///
     /// # Errors
-    /// [`JobChangeError`]. After `NotWritten`, some instances may have been retried.
+    /// Returns [`JobChangeError`] if the change is rejected. After `NotWritten`, some instances may already
+    /// have been retried.
     pub async fn retry(&self, name: &JobName) -> Result<JobSpec, JobChangeError> {
         let spec = self.current(name).await?;
         let instances = self.job(name).await.map(|job| job.instances).unwrap_or_default();

@@ -13,7 +13,8 @@ use crate::shared::tables::{TableSpec, table};
 
 const JOBS: &str = "jobs";
 const INSTANCES: &str = "instances";
-/// Control nodes older than 0.1.13 store and replicate this table without reading it.
+/// The table of the supervisor's per-job records. Control nodes older than 0.1.13 store and replicate it
+/// without reading it.
 const JOB_RECORDS: &str = "job-records";
 
 /// The format number that begins each value in [`JOB_RECORDS`].
@@ -64,7 +65,7 @@ pub(crate) fn encode_job_record(record: &JobRecord) -> Bytes {
     encode(&(JOB_RECORD_FORMAT, record))
 }
 
-/// Returns `None` for a format that this version does not know.
+/// Decodes a job record. Returns `None` for a format that this version does not know.
 pub(crate) fn decode_job_record(value: &[u8]) -> Option<JobRecord> {
     postcard::from_bytes(value.strip_prefix(&[JOB_RECORD_FORMAT])?).ok()
 }
@@ -119,13 +120,14 @@ pub(crate) async fn read(
 pub(crate) struct Snapshot {
     pub(crate) jobs: BTreeMap<JobName, StoredJob>,
     pub(crate) instances: BTreeMap<JobName, Vec<InstanceRecord>>,
-    /// Still encoded, because a supervisor needs only those of the jobs that it takes over.
+    /// The job records, still encoded because a supervisor decodes only those of the jobs that it takes over.
     pub(crate) job_records: BTreeMap<Key, Bytes>,
 }
 
 impl Snapshot {
     pub(crate) async fn read(metadata: &MetadataHandle) -> Self {
-        // A job record follows from a spec, so reading it first keeps it from being newer than the spec.
+        // Read the job records first. Each derives from a spec, and this order keeps a record from being
+        // newer than the spec that is read with it.
         let job_records = metadata.table(table(JOB_RECORDS)).await.into_iter().collect();
         let (jobs, instances) = read(metadata).await;
         Self { jobs, instances, job_records }
@@ -142,7 +144,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// These bytes are format 1. A change of the layout needs a new format number.
+    /// A record stored in format 1 must stay readable. A change of the layout needs a new format number.
     #[test]
     fn a_stored_job_record_is_read() {
         let bytes = [&[1, 3][..], b"web", &[4, 2], &[7; 32], &[0], &[1, 1, 2], b"no", &[0]].concat();

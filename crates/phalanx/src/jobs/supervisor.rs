@@ -1,5 +1,5 @@
-//! Drives the job supervisor for this control node's share of the jobs. Feeds the core with job metadata and
-//! the state of the workers. `actions` runs what the core decides.
+//! Drives the job supervisor for this control node's share of the jobs. Feeds the supervisor core with job
+//! metadata and the state of the workers, and runs the actions that the core decides on.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -42,8 +42,8 @@ const POLL_INTERVAL_PER_WORKER: Duration = Duration::from_micros(200);
 /// How long metadata changes are batched before they are read. A rolling update writes many at once.
 const READ_DELAY: Duration = Duration::from_millis(50);
 
-/// A gap this long between turns of the loop means that the node may have stalled. Other nodes can declare it
-/// dead after five seconds and take over its jobs.
+/// The delay between two iterations of the driver's loop that counts as a possible stall of the node. After
+/// five seconds, other nodes can declare the node dead and take over its jobs.
 const STALL_THRESHOLD: Duration = Duration::from_secs(4);
 
 /// The result of one of the supervisor driver's asynchronous operations.
@@ -384,8 +384,8 @@ fn now() -> std::time::Instant {
 
 // Tracks which workers hold the objects that jobs must run next to, for scheduling.
 
-/// How often an object is located while no instance is pending. The location is still needed to move
-/// instances off a drained worker.
+/// How often an object's location is looked up while no instance is pending. The location is still needed
+/// then, to move instances off a drained worker.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The objects that this node's jobs require, each with the time and result of its last lookup.
@@ -445,7 +445,8 @@ impl SupervisorDriver {
         CancelOnDrop(abort)
     }
 
-    /// Follows a task. It replaces the follower of another task with this tag, such as one from an earlier boot of the worker.
+    /// Starts watching a task until it ends. Replaces the follower of any other task with this tag, such as a
+    /// task from before the worker restarted.
     fn follow(&mut self, tag: Tag, node: NodeId, generation: Generation, task: TaskId) {
         let key = (tag.clone(), node.clone());
         let is_followed =
@@ -468,7 +469,7 @@ impl SupervisorDriver {
         self.followed = followed;
     }
 
-    /// Returns `None` if the job is not supervised here.
+    /// Returns the stop grace period of the tag's job, or `None` if this node does not supervise the job.
     fn stop_grace(&self, tag: &Tag) -> Option<Duration> {
         self.core.job(&tag.job).map(|job| job.spec().stop_grace)
     }
@@ -549,7 +550,8 @@ impl SupervisorDriver {
                     self.remove(records::job_record_key(job));
                     self.remove(records::job_key(job));
                 }
-                // If the worker returns with the task, a listing finds it again.
+                // Stop following the task. If the worker returns and still runs it, the next listing of its
+                // tasks finds it again.
                 JobEvent::InstanceChanged { tag, to, node: Some(node), .. } if to.is_terminal() => {
                     self.followed.remove(&(tag.clone(), node.clone()));
                 }

@@ -143,8 +143,8 @@ fn ended(kind: EndKind, reason: &str) -> End {
     End { reason: reason.to_owned(), ..End::new(kind) }
 }
 
-/// Fetches the details of how a task ended. A worker that is shutting down waits for the last of these
-/// requests.
+/// Fetches the details of how a task ended. A worker that is shutting down waits, for a limited time, until
+/// these details have been fetched for all of its job tasks.
 async fn fetch_end(worker: &WorkerHandle, task: &TaskId) -> Result<Option<End>, OperationError> {
     let info = worker.info().await?;
     let exit_status = fetch_exit_status(worker, task).await?;
@@ -193,9 +193,9 @@ pub(crate) fn ended_by_worker_stop(end: &End) -> bool {
     end.kind == EndKind::Killed && end.reason == WORKER_STOPPED
 }
 
-/// Whether a worker reports stopped tasks as stopped. Workers older than 0.1.1, which lack this class, report
-/// them as succeeded or failed. So every task that ends while such a worker is stopping counts as stopped,
-/// although a few may have ended on their own.
+/// Whether a worker reports stopped tasks as stopped. Workers older than 0.1.1, which lack the
+/// `TaskQuestions` class, report them as succeeded or failed. So every task that ends while such a worker is
+/// stopping counts as stopped, although a few may have ended on their own.
 fn reports_stopped_tasks(worker: &NodeInfo) -> bool {
     worker.classes.iter().any(|class| class.name == TaskQuestions::NAME)
 }
@@ -241,14 +241,15 @@ pub(crate) async fn list(
         if info.boot.generation != generation {
             return Ok(None);
         }
-        // These requests come last, because a worker that is shutting down waits only for them.
+        // Fetch the details of ended tasks last, because a worker that is shutting down waits only for these
+        // requests.
         for (tag, name) in known {
             let Some(task) = task_of(&name).filter(|_| tasks.iter().all(|found| found.task != name)) else {
                 continue;
             };
             let exit_status = fetch_exit_status(&worker, &task).await?;
             match worker.task_details(&task).await? {
-                // The task survived a restart of the worker, and continues in a later boot.
+                // The task survived a restart of the worker, and is still running.
                 Some(details) if details.end.is_none() => return Ok(None),
                 Some(details) => {
                     tasks.push(Found { tag, task: name, end: end_of(&info, details, exit_status) })

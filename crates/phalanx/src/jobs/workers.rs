@@ -158,8 +158,9 @@ mod tests {
         Nodes { nodes: names.iter().map(node).collect(), silent: Vec::new() }
     }
 
-    /// A control node is killed with its local worker and the three that it hosted, and one more worker dies.
-    /// The three fail over at once, so the tasks of the other two must be replaced.
+    /// A control node is killed together with its local worker, and one other worker dies. The three workers
+    /// that the node hosted fail over at once, so this is not a mass failure and the tasks of the two dead
+    /// workers must be replaced.
     #[tokio::test(start_paused = true)]
     async fn workers_that_fail_over_are_not_a_mass_failure() {
         let all = ["a", "b", "c", "d", "e", "f", "g", "h"];
@@ -174,7 +175,8 @@ mod tests {
         assert!(!workers.has_mass_failure());
     }
 
-    /// In a rolling restart, each worker reports that it is stopping.
+    /// In a rolling restart, each worker reports that it is stopping. That must not count as a mass failure,
+    /// and only a worker without tasks counts as having left.
     #[tokio::test(start_paused = true)]
     async fn stopped_workers_are_not_a_mass_failure_and_count_as_left_only_without_tasks() {
         let all = ["a", "b", "c", "d", "e"];
@@ -194,8 +196,8 @@ mod tests {
         assert!(!workers.has_mass_failure());
     }
 
-    /// A partitioned control node sees all workers disappear, including a stopped one that may be ready
-    /// again.
+    /// A partitioned control node sees all workers disappear. A stopped worker may be ready again on the
+    /// other side, so it counts as having left only if its owner is alive.
     #[tokio::test(start_paused = true)]
     async fn stopped_worker_counts_as_left_only_if_its_owner_is_alive() {
         for is_alive in [true, false] {

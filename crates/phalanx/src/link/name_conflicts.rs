@@ -16,10 +16,11 @@ use crate::runtime::environment::WallClock;
 use crate::runtime::notice::{Notice, NoticeRegistry};
 use crate::runtime::spawn::NodeSpawn;
 
-/// The prefix of the name of news about a name conflict. The refused boot follows it.
+/// The prefix that marks a news name as a report of a name conflict. The rest of the news name identifies the
+/// refused boot.
 const NEWS_PREFIX: &str = "=one-name-twice ";
 
-/// The initial dial backoff of a node that was refused. The maximum follows.
+/// The initial dial backoff of a node that was refused. It grows up to `BACKOFF_MAX`.
 const BACKOFF_MIN: Duration = Duration::from_secs(5);
 const BACKOFF_MAX: Duration = Duration::from_secs(20);
 
@@ -51,8 +52,8 @@ struct Inner {
 #[derive(Default)]
 struct State {
     names: BTreeMap<NodeId, Conflict>,
-    /// Whether the task that expires conflicts is running. There is only one, because a clone can dial any
-    /// number of times.
+    /// Whether the task that expires conflicts is running. One task handles all conflicts, so that a clone
+    /// that keeps dialling cannot start an unbounded number of tasks.
     is_expiry_running: bool,
     /// How often this node has been refused since it was last admitted.
     refusals: u32,

@@ -103,8 +103,8 @@ mod tests {
         text::encode(&mut open, &registry).unwrap();
         prometheus_text::encode(&mut plain, &registry).unwrap();
         assert_eq!(normalized(&MetricsFormat::OpenMetrics.write(&families)), normalized(&open));
-        // In this format, `prometheus-client` writes whole bucket bounds without `.0`. This crate writes them
-        // the same in both formats, so that series continue if a scraper switches format.
+        // In the Prometheus format, `prometheus-client` writes integer bucket bounds without `.0`. This crate
+        // writes `.0` in both formats, so that series continue if a scraper switches format.
         let ours = MetricsFormat::Prometheus.write(&families).replace(".0\"", "\"");
         assert_eq!(normalized(&ours), normalized(&plain.replace(".0\"", "\"")));
 

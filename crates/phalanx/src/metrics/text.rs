@@ -14,7 +14,7 @@ pub enum MetricsFormat {
     OpenMetrics,
 }
 
-/// The media type with which a scraper requests OpenMetrics. That of the Prometheus format follows.
+/// The media type with which a scraper requests OpenMetrics.
 const OPEN_METRICS: &str = "application/openmetrics-text";
 const PLAIN: &str = "text/plain";
 

@@ -1,8 +1,8 @@
 //! Admits a new link after checking that no other live node has its peer's name.
 //!
 //! The current holder of the name is probed, over its link to this node or through the control node that
-//! hosts it. If it responds, the newcomer is refused and learns where the holder is. Otherwise the holder is
-//! an earlier boot of the newcomer or is cut off, and loses the name.
+//! hosts it. If the holder responds, the newcomer is refused and learns where the holder is. Otherwise the
+//! holder is either the newcomer's own process from before a restart or is cut off, and it loses the name.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -46,8 +46,8 @@ impl Node {
     }
 
     fn accept_link(self: Arc<Self>, link: Link, registration: Option<LinkRegistration>) {
-        // A worker accepts any boot that responds to its dial. Control nodes never dial it, so it would not
-        // reconnect otherwise.
+        // Only control nodes close links to stale boots. A worker accepts any boot that responds to its dial,
+        // because control nodes never dial it and it would otherwise not reconnect.
         if self.control.is_some() && self.links.lock().is_stale(&link) {
             tracing::debug!(peer = %link.peer().boot, "closing a link to a stale boot, which will learn of the later one when it redials");
             return link.close(CloseReason::PresumedGone);
@@ -135,9 +135,9 @@ impl Node {
         (is_other && host != self.boot.node && self.links.lock().has(&host)).then_some(host)
     }
 
-    /// Whether a hosted worker with the newcomer's name responds and is a different boot. It can be the
-    /// newcomer itself, if that dialled two control nodes and the other one's location record has not arrived
-    /// yet.
+    /// Whether a hosted worker with the newcomer's name responds and is a different boot. The responding
+    /// worker can be the newcomer itself, if the newcomer dialled two control nodes and the other node's
+    /// location record has not arrived yet.
     async fn has_live_holder(&self, newcomer: &Boot) -> bool {
         let Some(control) = &self.control else { return false };
         let options = CallOptions {

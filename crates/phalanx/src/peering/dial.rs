@@ -1,4 +1,4 @@
-//! Resolves addresses to dial targets and dials them. Also has a worker's search for control nodes.
+//! Resolves addresses to dial targets and dials them. Also implements a worker's search for control nodes.
 
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -54,8 +54,8 @@ pub(crate) async fn resolve_targets(address: &Address, resolver: &dyn Resolver) 
     }
 }
 
-/// Logs a failed dial. It is a warning only if the peer refused for an unexpected reason and `is_new` is set,
-/// meaning that this was not reported before.
+/// Logs a failed dial, as a warning if the peer refused for an unexpected reason and `is_new` is set, and
+/// otherwise at debug level. `is_new` means that this failure has not been reported before.
 pub(crate) fn log_failure(dial_target: DialTarget, error: &DialError, is_new: bool) {
     match error {
         _ if !is_new => tracing::debug!(%dial_target, %error, "a dial failed"),

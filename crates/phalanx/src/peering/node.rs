@@ -46,8 +46,9 @@ const OPENING_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay before the link to this node's local worker is re-established.
 const LOCAL_RELINK_DELAY: Duration = Duration::from_secs(1);
 
-/// How long a lost worker with an implausible generation is remembered. It may be a healthy worker with a
-/// wrong clock, so its callers must be able to wait for it as for any other: 8 s by default.
+/// How long a lost worker whose generation is implausibly far in the future is remembered. The worker may be
+/// healthy and only have a wrong clock, so this exceeds the time that callers wait for any lost worker (8 s
+/// by default).
 const IMPLAUSIBLE_BOOT_TTL: Duration = Duration::from_secs(10);
 
 /// The components that only a control node has.
@@ -133,12 +134,13 @@ impl Node {
                 let (service, worker) = (control.service.clone(), peer.boot.node.clone());
                 self.spawn.spawn(Box::pin(async move {
                     sleep(IMPLAUSIBLE_BOOT_TTL).await;
-                    // Otherwise the implausible generation would lock out every other boot of the worker. A
-                    // worker that has reconnected is not affected.
+                    // Forget the worker, because its implausible generation would otherwise lock its name out
+                    // after every restart. A worker that has reconnected is not affected.
                     service.forget(&worker).await;
                 }));
             }
-            // Over TCP, a worker dials from a port on which it does not listen.
+            // Redial only workers that were linked over QUIC. Over TCP, a worker dials from a port on which
+            // it does not listen.
             if let (Role::Worker, Some(socket), Some(TransportKind::Quic)) =
                 (peer.role, peer.remote, link.transport())
                 && was_cut(&lost)
@@ -285,13 +287,13 @@ impl Node {
         self.worker.ends_heard().await;
     }
 
-    /// Stops the node because a peer knows a later boot of it that is no longer alive. Either this boot is
-    /// obsolete, or its clock and store are behind. The `known` generation is persisted first, so that the
-    /// next start uses a higher one.
+    /// Stops the node because a peer knows a later generation of it that is no longer alive. Either this
+    /// process is obsolete, or its clock and store are behind. The `known` generation is persisted first, so
+    /// that the next start uses a higher one.
     pub(crate) fn end_as_stale(self: &Arc<Self>, known: Generation) {
         if self.control.is_none() && self.worker.view().borrow().owner.is_some() {
-            // The later boot is a clone that was hosted there while this one was unreachable. This one keeps
-            // its owner and its tasks.
+            // This worker has an owner, so the later generation belongs to a clone that the refusing node
+            // hosted while this worker was unreachable. This worker keeps its owner and its tasks.
             tracing::warn!(node = %self.boot, %known, "a control node refused this node because it knows a later boot of it");
             return;
         }
@@ -334,8 +336,8 @@ impl Node {
     }
 }
 
-/// Closes a link after a message from its peer caused a panic. The peer might send it again, and the link may
-/// have lost one of its streams.
+/// Closes a link after a message from its peer caused a panic. The link cannot be kept, because the peer
+/// might send the message again and the panic may have ended one of the link's streams.
 fn end_after_panic(link: &Link) {
     tracing::error!(
         peer = %link.peer().boot,

@@ -131,8 +131,8 @@ struct Listener {
 
 impl OperatorListener {
     /// Also admits operators that authenticate with a certificate. The application must then check their
-    /// permissions with [`OperatorStream::passport`]. They are refused by default, because an application
-    /// that does not check would let them do anything.
+    /// permissions with [`OperatorStream::passport`]. Such operators are refused by default, because an
+    /// application that does not check permissions would let them do anything.
     #[must_use]
     pub fn with_passports(self) -> Self {
         self.0.accepts_certificates.store(true, Ordering::Relaxed);

@@ -24,8 +24,9 @@ impl BulkThread {
     pub(crate) fn spawn(&self, mut work: Work) {
         self.0.spawn(poll_fn(move |cx| {
             let polled = work.as_mut().poll(cx);
-            // A thread with a small message may have been woken meanwhile. Whatever the nice value, the OS
-            // would first let this thread finish its time slice, which takes milliseconds.
+            // Yield, because a thread with a small message may have been woken meanwhile. Regardless of the
+            // nice value, the OS would otherwise let this thread finish its time slice first, which takes
+            // milliseconds.
             thread::yield_now();
             polled
         }));

@@ -2,7 +2,7 @@
 //! shutdown.
 //!
 //! The rest of the node cannot work without a framework task that has panicked, so the node shuts down. See
-//! [`breakdown`](crate::breakdown).
+//! the `panic_shutdown` module.
 
 use std::any::Any;
 use std::future::{Future, poll_fn};
@@ -28,10 +28,10 @@ use super::node_thread::NodeThread;
 /// block the whole pool. Blocking code, here or on the caller's own runtime, never delays heartbeats: if user
 /// code blocks the framework's thread, another thread takes over the framework's tasks.
 ///
-/// A link, its session and their callers wake each other for every packet. On one thread a wake-up is a queue
-/// push. Across threads it needs a system call and a lock, which accounted for a third of the time of a small
-/// call. Transfers and topics each get a separate thread on first use, so that work such as encryption and
-/// hashing delays nothing else.
+/// The framework uses one thread because a link, its session and their callers wake each other for every
+/// packet. On one thread a wake-up is a queue push. Across threads it needs a system call and a lock, which
+/// accounted for a third of the time of a small call. Transfers and topics each get a separate thread on
+/// first use, so that work such as encryption and hashing delays nothing else.
 pub struct TokioSpawn {
     node: NodeThread,
     /// The thread for transfers, started on first use. `None` if it failed to start.
@@ -392,7 +392,7 @@ mod tests {
         }
     }
 
-    /// Blocks more threads than tokio's blocking pool has.
+    /// A store write must complete even while user code blocks more threads than tokio's blocking pool has.
     #[tokio::test]
     async fn blocked_user_code_does_not_delay_store_writes() {
         let spawn = NodeSpawn::new(Arc::new(TokioSpawn::new().unwrap()));

@@ -1,10 +1,10 @@
 //! The names under which a node keeps values in its store.
 
 pub(crate) const NODE_ID: &str = "node-id";
-/// The generation that the next boot must exceed.
+/// The generation that the node must exceed at its next start.
 pub(crate) const GENERATION: &str = "generation";
-/// The generation of this node's last boot. [`GENERATION`] may instead come from another node with the same
-/// name.
+/// The generation with which this node last started. This can differ from [`GENERATION`], which may have been
+/// learned from another node with the same name.
 pub(crate) const BOOT: &str = "boot";
 pub(crate) const ROSTER: &str = "roster";
 pub(crate) const PEERS: &str = "peers";

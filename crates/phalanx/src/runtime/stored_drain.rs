@@ -41,7 +41,7 @@ impl DrainStore for StoredDrain {
             self.storing.wait_idle().await;
             let is_stored = !self.storing.is_behind(stored::DRAIN);
             if !is_stored {
-                // Otherwise a retry would store a drain that was reported as refused.
+                // Clear the queued value, or a retry would store a drain that was reported as refused.
                 self.clear().await;
             }
             is_stored

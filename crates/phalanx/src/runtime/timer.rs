@@ -12,8 +12,8 @@ pub(crate) async fn until(at: Option<Instant>) {
     }
 }
 
-/// A reusable timer for loops with hundreds of thousands of iterations per second. Creating and dropping a
-/// timer each take a lock.
+/// A reusable timer for loops with hundreds of thousands of iterations per second. It avoids the lock that
+/// tokio takes each time a timer is created or dropped.
 pub(crate) struct Alarm(Pin<Box<Sleep>>);
 
 impl Alarm {

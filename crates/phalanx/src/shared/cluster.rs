@@ -65,9 +65,10 @@ impl Ownership {
 }
 
 /// Keeps the job layer updated with worker ownership. Placement takes milliseconds to compute, so it is
-/// recomputed only when the roster changes, and off the timing-sensitive threads. No node owns workers until
-/// the cluster has formed and the expected control nodes are active or have timed out. Otherwise the first
-/// node would take all workers and then hand most of them over.
+/// recomputed only when the roster changes, and not on the timing-sensitive threads.
+///
+/// No node owns workers until the cluster has formed and the expected control nodes are active or have timed
+/// out. Otherwise the first node would take all workers and then hand most of them over.
 pub(crate) async fn follow_owners(
     mut view: watch::Receiver<Arc<ClusterView>>,
     service: ControlService,
@@ -121,15 +122,15 @@ pub(crate) async fn follow_owners(
     }
 }
 
-/// Returns the number of live control nodes that are active or joining. Nodes do not wait for other expected
-/// control nodes beyond these.
+/// Returns the number of live control nodes that are active or joining. After `ACTIVATION_GRACE`, a node
+/// waits only for these to become active, even if more are expected.
 fn joining_or_active(view: &ClusterView) -> usize {
     let is_counted = |state| matches!(state, RosterState::Joining | RosterState::Active);
     view.roster.entries().iter().filter(|entry| is_counted(entry.state) && view.is_alive(&entry.node)).count()
 }
 
-/// Returns the boots of the cluster's control nodes, and the names of those that are alive. Nodes that have
-/// left are excluded, so that the others take over their records.
+/// Returns the name and generation of each control node in the cluster, and the names of those that are
+/// alive. Nodes that have left are excluded, so that the others take over their records.
 pub(crate) fn control_nodes(view: &ClusterView) -> (Vec<Boot>, Vec<NodeId>) {
     let has_left = |node: &NodeId| {
         let entry = view.roster.entries().iter().find(|entry| entry.node == *node);

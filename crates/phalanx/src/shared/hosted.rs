@@ -13,9 +13,9 @@ const BATCH_MAX: usize = 1_024;
 /// A change in whether this node hosts a worker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum HostedChange {
-    /// This node started hosting the worker, or now hosts it with a new boot or fence.
+    /// This node started hosting the worker, or now hosts it with a new generation or fencing token.
     Began(NodeSummary),
-    /// This node stopped hosting the worker, which had the given generation and fence.
+    /// This node stopped hosting the worker, which had the given generation and fencing token.
     Ended(NodeId, Generation, Fence),
 }
 

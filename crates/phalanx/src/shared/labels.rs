@@ -76,8 +76,9 @@ impl LabelTable {
     }
 }
 
-/// Merges the assigned labels into each worker's own. A worker that has just connected receives its labels a
-/// moment later, and tasks that depend on them must not be stopped in between.
+/// Merges the assigned labels into each worker's own labels. A worker that has just connected receives its
+/// assigned labels only a moment later, and without the merge, tasks that depend on them would be stopped in
+/// the meantime.
 pub(crate) async fn with_assigned_labels(metadata: &MetadataHandle, mut nodes: Nodes) -> Nodes {
     let written = metadata.table(table(TABLE.0)).await.into_iter();
     let written: BTreeMap<String, Bytes> =

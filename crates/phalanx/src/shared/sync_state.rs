@@ -8,10 +8,12 @@ const MINUTE_MS: i64 = 60_000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct SyncState {
-    /// Whether the initial sync has finished: this node has received everything from all live control nodes,
-    /// cannot reach a majority, or has waited for ten seconds. Until then it shows its stored state, which
-    /// may be stale. It syncs again when it regains a majority. If its clock is so far behind that it has
-    /// rejected everything from another node since it started, this stays false until a clock is corrected.
+    /// Whether the initial sync has finished. It finishes when this node has received everything from all
+    /// live control nodes, cannot reach a majority, or has waited for ten seconds. Until then the node shows
+    /// its stored state, which may be stale. The node syncs again when it regains a majority.
+    ///
+    /// If the node's clock is so far behind that it has rejected every record from another node since it
+    /// started, this field stays false until a clock is corrected.
     pub is_whole: bool,
     /// The number of minutes by which this node's wall clock is ahead of most other control nodes (negative
     /// if behind), if the difference is at least ten. With two nodes, neither knows which clock is wrong, so

@@ -1,5 +1,5 @@
-//! Batches the service's input into bounded turns, so that clients receive output between turns however much
-//! input arrives.
+//! Splits the service's input into bounded batches, called turns, so that clients receive output between
+//! turns however much input arrives.
 
 use std::collections::VecDeque;
 
@@ -10,8 +10,8 @@ use super::input::Input;
 /// The maximum number of inputs taken from the inbox at once.
 const RECEIVE_MAX: usize = 256;
 
-/// The maximum number of packets and other inputs handled per turn. A client that keeps up must receive its
-/// messages before they fill its mailbox.
+/// The maximum number of packets and other inputs handled per turn (one iteration of the service's loop). The
+/// limit lets a client that keeps up receive its messages before they fill its mailbox.
 const TURN_MAX: usize = 1_024;
 
 #[derive(Default)]

@@ -14,7 +14,8 @@ use super::input::Input;
 use super::service::{Service, ServiceContext};
 use crate::shared::formation::Formation;
 
-/// The capacity of the service's inbox: a few turns' worth of input. Publishers wait when it is full.
+/// The capacity of the service's inbox: enough input for a few iterations of the service's loop. Publishers
+/// wait when the inbox is full.
 const INBOX_MAX: usize = 1_024;
 
 /// A handle for sending input to a node's topics service. Cheap to clone.

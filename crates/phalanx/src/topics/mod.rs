@@ -1,9 +1,9 @@
 //! Publish/subscribe topics. A message published anywhere reaches the subscribers on all control nodes.
 //!
-//! `service` is the task that owns the cores. It starts on the first message to its `inbox`, which may be a
-//! request from another control node (`peer_handler`). An application holds a `subscriber`, whose `queue` the
-//! service fills. A `route` leads to the service, through `remote` on a worker. MQTT clients connect through
-//! `mqtt`.
+//! `service` is the task that owns the state machines for topics and MQTT clients. It starts on the first
+//! message to its `inbox`, which may be a request from another control node (`peer_handler`). An application
+//! holds a `subscriber`, whose `queue` the service fills. A `route` leads to the service, through `remote` on
+//! a worker. MQTT clients connect through `mqtt`.
 
 mod batch;
 mod error;

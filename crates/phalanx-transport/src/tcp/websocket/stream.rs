@@ -34,8 +34,8 @@ pub struct WebSocketStream<S> {
     decoder: Decoder,
     /// The encoded frames that are waiting to be written.
     outgoing: BytesMut,
-    /// Whether the write half is waiting for the connection. The connection wakes only one task, so the write
-    /// half then also sends the read half's replies.
+    /// Whether the write half is waiting for the connection to become writable. The connection wakes only one
+    /// task, so while this is set the write half also sends the read half's replies.
     writer_waits: bool,
     /// Whether the read half has a pong or close frame to send.
     must_answer: bool,
@@ -293,6 +293,7 @@ mod tests {
     }
 
     /// The two halves are polled by separate tasks, and a connection wakes only the task that polled it last.
+    /// A waiting writer must still be woken after the reader has handled a ping.
     #[tokio::test]
     async fn ping_does_not_displace_a_waiting_writer() {
         let (near, mut far) = duplex(8);

@@ -13,7 +13,7 @@ use super::credential::{Credential, Keys};
 use super::secret::{KEY_BYTES, Secret, WorkerCredential, pair, public_key, reset_seed};
 use super::text::{self, SecretTextError};
 
-/// The prefix of the cluster line, which outlives the first secret.
+/// The prefix of the cluster line, which preserves the cluster's identity after its first secret is retired.
 const CLUSTER_LINE_PREFIX: &str = "phalanx-cluster-";
 /// The tag of a cluster line that holds the seed of the first control key.
 const SEED: u8 = 1;

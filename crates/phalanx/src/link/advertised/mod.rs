@@ -1,6 +1,6 @@
 //! Maintains the addresses that a control node advertises. If none are configured, the node detects them from
-//! its machine's interfaces, which may come up late or change, and from its links, which show the interfaces
-//! that lead to its peers and where the peers see it.
+//! two sources. Its machine's interfaces are checked repeatedly, because they may come up late or change. Its
+//! links show which interfaces lead to its peers, and at which addresses the peers see it.
 //!
 //! `machine` queries the kernel, `observation` holds what links reveal, and `selector` picks the addresses.
 //! `problems` finds advertised addresses that cannot work, including configured ones, and `reporter` reports

@@ -39,7 +39,8 @@ pub(super) struct WorkerRoute {
 pub(super) enum Evidence {
     /// The address is local, and a peer sees the node there.
     Confirmed,
-    /// The address is the local source address for a peer that reports no other source.
+    /// The machine sends to a peer from this local address, and that peer does not report seeing a different
+    /// one.
     Routed,
     /// The address is external, such as a router's, and a peer has dialled the node there.
     Reached,

@@ -1,4 +1,5 @@
-//! Remembers the latest boot of each peer that has had a link, and decides which generations are plausible.
+//! Remembers the latest boot (one run of a node's process) of each peer that has had a link, and decides
+//! which generations are plausible.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,9 +12,9 @@ use crate::runtime::environment::WallClock;
 /// peers are checked only against their current link.
 const KNOWN_MAX: usize = 131_072;
 
-/// How far a worker's generation may be ahead of the clock: one day. A later one is forged or comes from a
-/// wrong clock. It is neither remembered nor passed on, because it would lock out the worker's name until
-/// that time.
+/// How far a worker's generation may be ahead of the clock: one day. A generation beyond that is forged or
+/// comes from a wrong clock. It is neither remembered nor passed on, because it would lock out the worker's
+/// name until the clock caught up.
 pub(super) const AHEAD_MAX_MS: u64 = 24 * 3_600_000;
 
 /// Whether a worker's generation is implausibly far ahead of `unix_ms`.
@@ -41,8 +42,8 @@ impl Boots {
         self.time_ahead_ms = time_ahead_ms;
     }
 
-    /// Whether a peer's generation can be trusted. A worker can claim any, so its generation must not be far
-    /// in the future.
+    /// Whether a peer's generation can be trusted. A worker can claim any generation, so one that is far in
+    /// the future is not trusted.
     pub(super) fn is_plausible(&self, generation: Generation, role: Role) -> bool {
         let now =
             self.wall_clock.unix_ms().saturating_add_signed(self.time_ahead_ms).max(self.started_unix_ms);

@@ -47,9 +47,9 @@ pub(super) struct Claim<'a> {
     pub(super) introduction: &'a Introduction,
 }
 
-/// Returns how long the holder of a name may take to respond to a probe when `newcomer` claims it. Returns
-/// `None` if generations alone decide: both are the same boot, the newcomer sent no introduction, or it is
-/// the holder's previous boot.
+/// Returns how long the holder of a name may take to respond to a probe when `newcomer` claims the name.
+/// Returns `None` if generations alone decide. That is the case if both are the same boot, if the newcomer
+/// sent no introduction, or if the newcomer is the holder's previous boot.
 pub(super) fn probe_timeout(newcomer: Claim<'_>, holder: Claim<'_>) -> Option<Duration> {
     let Claim { boot, introduction } = newcomer;
     if boot == holder.boot || introduction.is_empty() || holder.introduction.previous == Some(boot.generation)

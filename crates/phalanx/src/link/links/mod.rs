@@ -1,14 +1,17 @@
 //! The link table, and the rules that decide which of two links to the same peer is kept.
 //!
 //! Two nodes that dial each other at the same time get two links. Without negotiating, both ends close the
-//! one that the node with the greater ID dialled, once its work in flight has finished. While a link is open,
-//! a second one from the same dialler is refused. An earlier boot of a peer is refused as long as this node
-//! remembers a later one, even if that has no link.
+//! link that the node with the greater ID dialled, once its work in flight has finished. While a link is
+//! open, a second one from the same dialler is refused.
+//!
+//! A *boot* is one run of a node, identified by its name and generation. An earlier boot of a peer is refused
+//! as long as this node remembers a later one, even if the later one has no link.
 //!
 //! Two nodes can have the same name, for example a machine and its clone. Generations cannot distinguish this
-//! from a restart, but the newcomer's introduction can, because it names the previous boot. The newcomer
-//! replaces that boot, and any other only if it fails a liveness probe (see `admission`). Older versions send
-//! no introduction, so for them the later boot wins.
+//! from a restart, but the introduction that a connecting node sends can, because it names the node's
+//! previous boot. The newcomer replaces the boot that it names. It replaces any other boot only if that boot
+//! fails a liveness probe (see `admission`). Older versions send no introduction, so for them the later boot
+//! wins.
 //!
 //! A worker's claims never override a control node, because its credential is less privileged. A worker
 //! cannot take the name of a control node, and loses its name to a control node that connects.
@@ -68,8 +71,9 @@ impl SharedLinks {
     }
 
     /// Runs `notify` to announce a link to its listeners, unless the link has been replaced. Returns whether
-    /// it ran. Of two links to a peer, the surviving one is thus always announced last. Otherwise a listener
-    /// could switch to the replaced link, and have none when that closes.
+    /// `notify` ran. This ensures that, of two links to a peer, the surviving one is announced last.
+    /// Otherwise a listener could switch to the replaced link, and be left without a link when that one
+    /// closes.
     pub(crate) async fn notify_if_current(&self, link: &Link, notify: impl Future<Output = ()>) -> bool {
         let name = link.peer().boot.node.as_str();
         let hash = name.bytes().fold(0_usize, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into()));

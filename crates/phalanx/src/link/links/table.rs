@@ -40,8 +40,8 @@ impl LinkTable {
         self.boots.set_time_ahead(time_ahead_ms);
     }
 
-    /// Whether a peer's generation can be trusted. A worker can claim any, so its generation must not be far
-    /// in the future.
+    /// Whether a peer's generation can be trusted. A worker can claim any generation, so one that is far in
+    /// the future is not trusted.
     pub(crate) fn is_plausible(&self, generation: Generation, role: Role) -> bool {
         self.boots.is_plausible(generation, role)
     }
@@ -125,7 +125,7 @@ impl LinkTable {
     }
 
     /// Whether the peer of a new link is a control node of which a later boot is known. The cluster would
-    /// never admit it, so it must restart, which it learns when it dials.
+    /// never admit such a peer, so it must restart. It learns this the next time it dials.
     pub(crate) fn is_stale(&self, link: &Link) -> bool {
         let peer = link.peer();
         let known = self.generation(&peer.boot.node, peer.role);

@@ -100,7 +100,8 @@ async fn refused_boot_stays_blocked_while_the_holder_may_reconnect() {
     assert!(matches!(admission(&clone), Admission::Open));
 }
 
-/// This happens to a control node that has lost its disk and whose clock is behind.
+/// A control node that has lost its disk and whose clock is behind restarts with an earlier generation. Its
+/// link must be reported as stale.
 #[tokio::test]
 async fn earlier_boot_of_a_control_node_is_stale() {
     let links = SharedLinks::new(table("a"));

@@ -75,8 +75,8 @@ impl Seen {
     /// remembered numbers, is never new.
     fn is_new(&mut self, origin: &Boot, number: u64) -> bool {
         if !self.0.contains_key(&origin.node) && self.0.len() >= ORIGINS_MAX {
-            // The least recently active origin is not tracked. Evicting any is fine, because a duplicate does
-            // little harm.
+            // Evict an arbitrary origin instead of tracking which was least recently active. At worst this
+            // lets a duplicate through, which does little harm.
             self.0.pop_first();
         }
         let (generation, numbers) =

@@ -147,8 +147,8 @@ impl Mesh {
         let mut names = Vec::new();
         self.sockets.forget_members();
         for entry in view.roster.entries() {
-            // A member that was declared dead may be alive beyond a partition, and consider this node dead
-            // too.
+            // Skip only members that have left. One that was declared dead may be alive on the other side of
+            // a network partition, and consider this node dead too.
             let is_out = view.member(&entry.node).is_none_or(|member| member.liveness == Liveness::Left);
             if entry.node == me || is_out {
                 continue;
@@ -168,7 +168,7 @@ impl Mesh {
         let Some(control) = &self.node.control else { return };
         for link in control.gossip.links() {
             let (peer, is_quic) = (link.peer(), link.transport() == Some(TransportKind::Quic));
-            // Over TCP, a peer dials from a port on which it does not listen.
+            // Ignore incoming TCP links, because their source port is not one on which the peer listens.
             if let Some(socket) = link.remote().filter(|_| peer.dialled || is_quic) {
                 self.linked_at.insert(peer.boot.node.clone(), socket.into());
             }

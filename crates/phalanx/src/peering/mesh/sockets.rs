@@ -14,7 +14,7 @@ use crate::peering::connectivity::reason;
 use crate::peering::dial_target::DialTarget;
 use crate::peering::node::LostWorker;
 
-/// The initial backoff between dials of one socket. The maximum follows.
+/// The initial backoff between dials of one socket. It grows up to `BACKOFF_MAX`.
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
 
@@ -122,8 +122,8 @@ impl Sockets {
         })
     }
 
-    /// Schedules dials of a worker whose link was cut. The worker usually reconnects first. This helps if it
-    /// cannot reach this node.
+    /// Schedules dials of a worker whose link was cut. The worker usually reconnects first, so these dials
+    /// matter only if it cannot reach this node.
     pub(super) fn handle_lost_worker(&mut self, now: Instant, lost: LostWorker) {
         if self.0.len() < SOCKETS_MAX {
             self.0.entry(lost.socket.into()).or_insert(Socket {
@@ -157,7 +157,8 @@ impl Sockets {
         let mut waiting: Vec<(&DialTarget, &mut Socket)> =
             self.0.iter_mut().filter(|(_, known)| !known.dialling && known.due_at <= now).collect();
         // Dial the longest-waiting address first, so that a node's dead addresses cannot starve its good one.
-        // Control nodes come before lost workers, so that many of those cannot keep the control nodes apart.
+        // Dial control nodes before lost workers, so that a large number of lost workers cannot keep the
+        // control nodes from reconnecting.
         waiting.sort_by_key(|(_, known)| (known.is_worker, known.due_at));
         let mut due = Vec::new();
         for (target, known) in waiting {

@@ -1,17 +1,18 @@
 //! The thread that runs the framework, and also application code as long as that is fast.
 //!
 //! Handing a small request to another thread and its response back takes several times as long as the request
-//! itself. So the node thread runs such work itself, in *breaks* between turns of the framework. For a break
-//! it leaves the framework's runtime, which any other thread can then enter. Correctness does not depend on
-//! the work being fast: a thread that does not return from its break in time is *relieved*, meaning that
-//! another thread enters the runtime and takes over. So a blocking handler delays a heartbeat by only a few
-//! milliseconds. After a slow break, work goes to the user threads for a while.
+//! itself. So the node thread runs such work itself, in *breaks* between rounds of polling the framework's
+//! tasks. During a break it leaves the framework's runtime, which any other thread can then enter.
+//!
+//! Correctness does not depend on the work being fast. A thread that does not return from its break in time
+//! is *relieved*: another thread enters the runtime and takes over. So a blocking handler delays a heartbeat
+//! by only a few milliseconds. After a slow break, work goes to the user threads for a while.
 //!
 //! Suspended work resumes where it is woken. Work that the framework wakes, such as with the response to a
 //! call, resumes in the next break. Other work resumes on the user threads.
 //!
-//! `relief` monitors the breaks, `framework_task` defers the framework's wake-ups during them, and `idle`
-//! decides when the thread sleeps.
+//! A watcher thread monitors the breaks, `FrameworkTask` defers the framework's wake-ups during them, and
+//! `idle` decides when the node thread sleeps.
 
 mod idle;
 mod spin;
@@ -39,19 +40,19 @@ use tokio::time::Instant;
 use self::idle::IdleState;
 use super::user_threads::UserThreads;
 
-/// The maximum number of work items queued for the next break: what one turn of the framework produces. The
-/// excess goes to the user threads.
+/// The maximum number of work items queued for the next break, which is as many as the framework produces
+/// between two breaks. The excess goes to the user threads.
 const WAITING_MAX: usize = 256;
 
 /// The time limit of a break. Work that remains then goes to the user threads.
 const BREAK_MAX: Duration = Duration::from_micros(500);
 
 /// The average time per work item above which work is better run on the user threads. This is about the cost
-/// of waking one.
+/// of waking a user thread.
 const QUICK_MAX: Duration = Duration::from_micros(50);
 
 /// The initial and maximum number of work items that go to the user threads after a slow break. The number
-/// doubles each time, so that code which is rarely fast is rarely tried inline.
+/// doubles with each slow break, so that code which is usually slow is seldom tried on the node thread.
 const OFFLOAD_COUNT: (u32, u32) = (64, 65_536);
 
 thread_local! {
@@ -83,7 +84,8 @@ struct Shared {
     waiting: Mutex<Waiting>,
     idle: Arc<IdleState>,
     is_stopped: AtomicBool,
-    /// A counter that is odd during a break. A relieved thread finds that it has changed when it returns.
+    /// A counter that is odd during a break. A thread that returns from its break and finds the counter
+    /// changed knows that it was relieved.
     breaks: AtomicU64,
     /// The thread that monitors breaks. `is_watched` is whether it is currently active.
     watcher: Mutex<Option<Thread>>,
@@ -480,8 +482,8 @@ fn watch(shared: &Arc<Shared>, runtime: &Arc<Runtime>) {
         if number != seen {
             (seen, idle_checks) = (number, 0);
         } else if number % 2 == 1 {
-            // Take over only once a new watcher runs, or no thread could relieve this one. Otherwise keep
-            // watching and retry.
+            // Start a new watcher before taking over, because otherwise no thread could relieve this one. If
+            // the new watcher cannot start, keep watching and retry.
             if start_watcher(shared, runtime).is_ok() {
                 if shared.relieve(number) {
                     tracing::debug!("a handler is blocking the node thread; a relief thread takes over");

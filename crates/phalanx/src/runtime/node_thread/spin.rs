@@ -1,9 +1,10 @@
 //! Decides whether an idle thread spins briefly instead of sleeping.
 //!
 //! Waking a thread takes longer than the response to a small call, which would arrive while the thread is
-//! still going to sleep. So a thread whose recent waits were all short polls for the next event, and sleeps
-//! as soon as one does not arrive in time. It yields its core between polls. If other threads then keep the
-//! core for long, the machine has none to spare, and spinning is disabled for a while.
+//! still going to sleep. So a thread whose recent waits were all short polls for the next event, and goes to
+//! sleep only if the event does not arrive in time. The thread yields its core between polls. If other
+//! threads then hold the core for long, the machine has no core to spare, and spinning is disabled for a
+//! while.
 
 use std::time::Duration;
 
@@ -12,15 +13,17 @@ use tokio::time::Instant;
 /// The longest spin. A response within a data centre arrives sooner.
 const SPIN_MAX: Duration = Duration::from_micros(100);
 
-/// The number of consecutive short waits after which the thread spins. An idle node does not reach it when
-/// several peers happen to send at once, but back-to-back calls do within a few milliseconds.
+/// The number of consecutive short waits after which the thread spins. The number is high enough that an idle
+/// node does not spin when several peers happen to send at once, yet back-to-back calls reach it within a few
+/// milliseconds.
 const SHORT_MIN: u32 = 32;
 
 /// The longest that other threads may keep the core between two polls before it counts as contended. This is
 /// a little more than a small call takes.
 const YIELD_MAX: Duration = Duration::from_micros(50);
 
-/// How long spinning is disabled after the core was contended. Spinning then takes at most 1% of a core.
+/// How long spinning is disabled after the core was contended. This limits spinning to 1% of a contended
+/// core.
 const COOLDOWN: Duration = Duration::from_millis(10);
 
 /// Tracks a thread's recent waits, to decide whether it spins or sleeps when idle.

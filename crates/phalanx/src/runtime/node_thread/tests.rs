@@ -101,8 +101,9 @@ fn woken_twice(node: &Arc<NodeThread>) -> [String; 2] {
     })
 }
 
-/// Most handlers await once and then respond, which involves the node thread anyway. On a busy machine all
-/// work may be offloaded for a while, so this can take several tries.
+/// A task must resume on the node thread after its first wake-up only, because most handlers await once and
+/// then respond through that thread. On a busy machine all work may be offloaded for a while, so the test may
+/// need several tries.
 #[test]
 fn task_woken_by_another_thread_resumes_on_the_node_thread_once() {
     let node = Arc::new(NodeThread::start().unwrap());

@@ -175,8 +175,8 @@ impl FileStore {
         };
         if let Err(failed) = &outcome {
             let reopened = self.reopen(epoch);
-            // An operation that failed itself returns its own error. A failure to reopen is reported to the
-            // next operation.
+            // If the operation itself failed, return its error and leave any failure to reopen for the next
+            // operation to report.
             if matches!(failed, OperationError::Closed) {
                 reopened?;
             }
@@ -192,8 +192,8 @@ impl FileStore {
         }
         opened.epoch += 1;
         opened.database = None;
-        // First try to keep the open file and its lock. The handle may be stale, for example after the disk
-        // was detached.
+        // First try to reuse the open file, which keeps its lock. This fails if the handle is stale, for
+        // example after the disk was detached.
         if let Some(file) = opened.file.take() {
             match self.database(&file) {
                 Ok(database) => {

@@ -152,7 +152,8 @@ fn value(byte: u8) -> Vec<u8> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(16))]
 
-    /// Each write has a name, a value, and optionally the number of operations after which the disk is full.
+    /// Every write must be atomic, and every successful write must survive a reopen. Each generated write has
+    /// a name, a value, and optionally the number of operations after which the disk is full.
     #[test]
     fn writes_are_atomic_and_durable_despite_failures(
         writes in prop::collection::vec((0..3_u8, any::<u8>(), prop::option::of(0..12_u32)), 1..16),
@@ -309,7 +310,8 @@ static USED: LazyLock<(Vec<Vec<u8>>, Vec<u8>)> = LazyLock::new(|| {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Overwrites arbitrary byte ranges of the file.
+    /// After arbitrary byte ranges of the file are overwritten, the store must either reject the file or
+    /// return intact values.
     #[test]
     fn damaged_file_is_rejected_or_has_intact_values(
         holes in prop::collection::vec((any::<prop::sample::Index>(), 1..5_000_usize, any::<u8>()), 1..4),

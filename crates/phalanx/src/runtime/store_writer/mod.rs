@@ -70,7 +70,8 @@ impl StoreWriter {
         Box::pin(async move {
             loop {
                 writer.wait_idle().await;
-                // If no write has failed, only a later value can be waiting.
+                // If the name is still pending although no write has failed, a later value was queued for it,
+                // so keep waiting.
                 let is_stored = !writer.is_behind(name);
                 if is_stored || writer.errors() != errors {
                     return is_stored;
@@ -120,7 +121,7 @@ impl StoreWriter {
     fn write(&self) {
         let mut last_error = None;
         loop {
-            // Not in the `if let`, which would hold the lock during the disk write.
+            // Take the value outside the `if let`, which would hold the lock during the disk write.
             let next = self.backlog().take();
             if let Some((name, value)) = next {
                 let written = write(self.0.store.as_ref(), name, &value);

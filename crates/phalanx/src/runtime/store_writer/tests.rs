@@ -161,7 +161,8 @@ async fn write_that_panicked_is_retried_at_shutdown() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Each change has a name, a value, the store's health, and the seconds to sleep afterwards.
+    /// Whatever failures occur, the store must end up with the last value of each name. Each generated change
+    /// has a name, a value, the store's health, and the seconds to sleep afterwards.
     #[test]
     fn after_any_failures_the_store_holds_the_last_value_of_each_name(
         changes in prop::collection::vec((

@@ -4,14 +4,16 @@
 //! it as a tokio task only if it is still pending. A handler that responds without waiting therefore costs no
 //! spawn and no wake-up, and tasks that arrive together run as a batch.
 //!
-//! Handlers should wrap blocking code in `cx.blocking`. A handler that does not blocks only its own thread
-//! and task. The other runners take the queued tasks, and if they are all blocked, a spare thread does.
+//! Handlers should wrap blocking code in `cx.blocking`. A handler that blocks without it holds up only its
+//! own thread and task. The other runners take the queued tasks, and if they are all blocked, a spare thread
+//! takes them.
 //!
 //! Unresponsive threads are not necessarily blocked by handlers: they may be starved on an overloaded
 //! machine. A spare thread does no harm in that case, but a warning is logged only if every thread has stayed
 //! inside the same poll of user code.
 //!
-//! A `pool` is one runtime, a `runner` starts queued tasks, and the `watchdog` detects unresponsive threads.
+//! A `Pool` is one runtime, a `Runner` starts queued tasks, and the watchdog task (`watch`) detects
+//! unresponsive threads.
 
 #[cfg(test)]
 mod tests;
@@ -259,8 +261,6 @@ async fn watch(shared: Arc<Shared>) {
         }
     }
 }
-
-// A runtime for user code, with counters of its polls.
 
 /// The maximum number of spare threads. Code that blocks more threads than this delays other code.
 const SPARES_MAX: usize = 32;

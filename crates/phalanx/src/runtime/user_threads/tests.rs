@@ -53,7 +53,7 @@ async fn tasks_run_on_spare_threads_while_all_threads_block() {
 }
 
 /// Simulates an overloaded machine: the threads do not reach the queued tasks, but are not running user code
-/// either.
+/// either. Handlers must not be blamed for this.
 #[tokio::test(flavor = "multi_thread")]
 async fn starved_threads_are_not_attributed_to_handlers() {
     let threads = UserThreads::start(Handle::current()).unwrap();

@@ -1,9 +1,9 @@
 //! Issues certificates to the workers linked to this node: the first in exchange for an invitation, then a
 //! renewal each week.
 //!
-//! The worker stores its certificate before the record is written to the cluster metadata. If either node
-//! dies in between, the invitation is still valid, or the worker presents a certificate without a record and
-//! gets a record then.
+//! The worker stores its certificate before the record is written to the cluster metadata, so a crash of
+//! either node in between does no harm. Either the invitation is still valid, or the worker presents a
+//! certificate that has no record yet and the record is written then.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -133,8 +133,9 @@ impl Certificates {
             return Err("the worker did not respond with its public key".to_owned());
         };
         let (former, (now, _)) = (self.registry.record(name.as_str()), self.registry.time());
-        // A different worker with this name and no certificate may have responded. The real one may hold a
-        // newer certificate than it presented.
+        // Verify the signature, because a different worker with this name and no certificate may have
+        // responded. Also try the recorded certificate, because the real worker may hold a newer one than it
+        // presented.
         let later = former.as_ref().and_then(|record| record.certificate.as_ref());
         if !later
             .into_iter()

@@ -16,12 +16,12 @@ const KEPT_MS: u64 = DAY_MS;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
-/// The age at which a worker's certificate is renewed. It leaves most of the lifetime for long absences,
-/// while ten thousand workers cause only one write per minute.
+/// The age at which a worker's certificate is renewed. This is early enough that most of the lifetime remains
+/// for a long absence, and late enough that ten thousand workers cause only one write per minute.
 const RENEWED_AFTER_MS: u64 = 7 * DAY_MS;
 
-/// How long after expiry a worker's certificate can still be renewed unless it was revoked. Clusters are
-/// sometimes switched off for months.
+/// How long after expiry a worker's certificate can still be renewed unless it was revoked. The period is
+/// long because clusters are sometimes switched off for months.
 pub(super) const RENEWAL_GRACE_MS: u64 = 90 * DAY_MS;
 
 /// The replicated record of the certificates issued to one name.
@@ -192,8 +192,9 @@ pub(super) fn validate(
     if certificate.issued_unix_ms < record.since_unix_ms {
         return Err(if is_invitation { InvalidReason::Used } else { InvalidReason::Replaced });
     }
-    // Two control nodes may have accepted the same invitation at once, and only one of the two certificates
-    // stays valid. Or one accepted it while another revoked the name.
+    // Reject a certificate that the record does not list, once the record has had time to replicate. Such a
+    // certificate exists if two control nodes accepted the same invitation at once, or if one accepted it
+    // while another revoked the name.
     let is_settled =
         now.is_some_and(|now| now > certificate.issued_unix_ms.saturating_add(REPLICATION_GRACE_MS));
     let is_other = !is_invitation && !is_current;

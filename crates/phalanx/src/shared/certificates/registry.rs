@@ -17,8 +17,8 @@ use crate::shared::tables::Mirror;
 /// The close code for a link whose certificate is not valid. The close message says why, and what to do.
 pub(crate) const CERTIFICATE_INVALID: u16 = 4;
 
-/// The clock skew, in minutes, from which certificates are not rejected as expired if no majority shows whose
-/// clock is wrong.
+/// The clock skew, in minutes, at which this node stops trusting its clock, unless a majority of control
+/// nodes agrees on the time. While the clock is not trusted, no certificate is rejected as expired.
 const SKEW_MAX_MINUTES: u64 = 60;
 
 const MINUTE_MS: i64 = 60_000;

@@ -1,8 +1,8 @@
 //! The replicated directory of which control node hosts each worker.
 //!
-//! A worker's host writes a record under the worker's name, ordered by the worker's generation and fence, so
-//! the latest record wins regardless of arrival order. A move therefore costs one write: the former host lets
-//! its record be superseded.
+//! A worker's host writes a record under the worker's name. Records are ordered by the worker's generation
+//! and fencing token, so the latest one wins regardless of arrival order. A move therefore costs only one
+//! write, because the new host's record supersedes the former host's.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::{pending, ready};
@@ -23,12 +23,14 @@ use super::tables::{Mirror, TableSpec, table};
 use crate::link::links::SharedLinks;
 use crate::runtime::timer::until;
 
-/// The table of worker locations. The greatest generation and fence wins. Records are empty, because the
-/// origin of the log that holds a record identifies the host.
+/// The table of worker locations. The record with the greatest generation and fencing token wins. Records
+/// have no value, because the node that wrote a record is the host, and the metadata log already identifies
+/// the writer.
 pub(crate) const TABLE: TableSpec = ("locations", Rule::Greatest);
 
-/// The maximum number of formerly hosted workers whose records await removal; equal to a shard's proxy limit.
-/// On overflow the oldest record is never removed, which costs one extra location query.
+/// The maximum number of formerly hosted workers whose records await removal, equal to the number of worker
+/// proxies that one proxy shard can hold. On overflow the oldest record is never removed, which costs one
+/// extra location query.
 const LOST_MAX: usize = 65_536;
 
 fn key_of(worker: &NodeId) -> Key {
@@ -81,8 +83,8 @@ pub(crate) struct Locations {
     waited_for: Mutex<BTreeMap<NodeId, Arc<Notify>>>,
 }
 
-/// The maximum number of workers that calls can wait on; equal to a shard's proxy limit. Calls for further
-/// workers poll the other control nodes instead.
+/// The maximum number of workers that calls can wait on, equal to the number of worker proxies that one proxy
+/// shard can hold. Calls for further workers poll the other control nodes instead.
 const WAITED_FOR_MAX: usize = 65_536;
 
 impl Locations {
@@ -94,7 +96,8 @@ impl Locations {
         self.hosts.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the boots that are recorded as hosting workers, including boots that have since ended.
+    /// Returns the name and generation of each control node that is recorded as a host, including nodes that
+    /// have since stopped or restarted.
     pub(crate) fn boots(&self) -> Vec<Boot> {
         self.hosts.read().unwrap_or_else(PoisonError::into_inner).counts.keys().cloned().collect()
     }

@@ -42,7 +42,7 @@ async fn waiters_are_woken_when_the_workers_record_changes() {
     assert!(locations.waited_for().is_empty());
 }
 
-/// Otherwise simulations would not be deterministic.
+/// Waiting calls must resume in arrival order, or simulations would not be deterministic.
 #[tokio::test]
 async fn calls_waiting_for_a_worker_resume_in_arrival_order() {
     const CALLS: usize = 32;
@@ -193,7 +193,8 @@ async fn moved_worker_is_found_at_its_new_host() {
     }
 }
 
-/// Otherwise the other nodes would list the worker as missing if its host failed a moment later.
+/// The location of a worker that leaves gracefully must be removed at once. Otherwise the other nodes would
+/// list the worker as missing if its host failed a moment later.
 #[tokio::test(flavor = "multi_thread")]
 async fn location_is_removed_at_once_when_worker_leaves_gracefully() {
     let cluster = Cluster::start(2).await;

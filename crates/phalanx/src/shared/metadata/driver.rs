@@ -25,8 +25,8 @@ use crate::shared::tables::Tables;
 /// The capacity of the driver's inbox: enough for a response from every control node of a large cluster.
 const INBOX_MAX: usize = 1_024;
 
-/// The minimum delay before changes are persisted: short enough for a full cluster stop, without loading the
-/// disk.
+/// The minimum delay before changes are persisted. It is short so that little is lost if the whole cluster
+/// stops, yet long enough not to load the disk.
 const STORE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The limit on the rate at which metadata is persisted. Each write is a full snapshot, which is twenty
@@ -163,7 +163,7 @@ impl MetadataDriver {
                 let _ = reply.send(());
             }
             Input::Store(reply) => {
-                // The caller waits for the disk, so that a slow one does not hold up this task.
+                // Let the caller wait for the write, so that a slow disk does not hold up this task.
                 let snapshot = self.snapshot();
                 drop(reply.send(self.store_writer.put_confirmed(stored::METADATA, snapshot)));
             }

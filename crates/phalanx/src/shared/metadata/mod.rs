@@ -159,8 +159,8 @@ impl MetadataHandle {
         let _ = self.sync_state().wait_for(|state| state.has_synced).await;
     }
 
-    /// Like [`wait_synced`](Self::wait_synced), for callers that may have been suspended with the whole node.
-    /// The core must process the current time first to notice that it needs to sync again.
+    /// Like [`wait_synced`](Self::wait_synced), but also safe after the whole process was suspended. It first
+    /// makes the core process the current time, so that the core notices if it needs to sync again.
     pub(crate) async fn wait_caught_up(&self) {
         let (reply, answer) = oneshot::channel();
         self.submit(Input::Time(reply)).await;

@@ -31,8 +31,8 @@ struct DeadHost {
 }
 
 impl DeadHosts {
-    /// Updates the set of dead boots that are still recorded as hosting workers. Returns those whose workers
-    /// are due for a check, each with the time it was first seen dead.
+    /// Updates the set of dead control nodes that are still recorded as hosting workers. Returns those whose
+    /// workers are due for a check, each with the time when it was first seen dead.
     pub(super) fn update(&mut self, now: Instant, unix_ms: u64, dead: &BTreeSet<Boot>) -> Vec<(Boot, u64)> {
         self.hosts.retain(|host, _| dead.contains(host));
         self.checked.retain(|_, host| dead.contains(host));
@@ -80,7 +80,8 @@ mod tests {
         assert!(gone.update(start + GRACE, 9, &one).is_empty());
         assert_eq!(gone.update(start + GRACE + CHECK_INTERVAL, 9, &one), [(boot(1), 7)]);
         assert!(!gone.is_new(&worker, &boot(1)), "an operator may have forgotten the worker since");
-        // The host's records disappear, and the worker is then lost again with the host's next boot.
+        // The host's records disappear. The host then restarts and dies again, which loses the worker a
+        // second time.
         assert!(gone.update(start, 9, &BTreeSet::new()).is_empty() && gone.check_at().is_none());
         assert!(gone.is_new(&worker, &boot(2)));
     }

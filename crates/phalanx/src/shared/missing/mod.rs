@@ -52,11 +52,11 @@ pub struct MissingWorker {
     /// When the worker went missing, in milliseconds since the Unix epoch, by the clock of the control node
     /// that noticed.
     pub since_unix_ms: u64,
-    /// The generation of the worker's last known boot.
+    /// The worker's last known generation.
     pub generation: Generation,
     /// The control node that last hosted the worker.
     pub owner: NodeId,
-    /// The fence under which the worker was last hosted.
+    /// The fencing token under which the worker was last hosted.
     pub fence: Fence,
     /// The number of tasks that were running on the worker, or `None` if its host is gone too.
     pub tasks: Option<u32>,

@@ -12,14 +12,14 @@ use super::{MISSING_MAX, MissingWorker};
 /// The format version, stored as the first byte of the value.
 const FORMAT: u8 = 1;
 
-/// How many milliseconds before this node another may have started and still count as part of the same
-/// restart. A node that started earlier may know of events that this one missed.
+/// The time window, in milliseconds, within which control nodes count as having restarted together. A node
+/// that started more than this before the local node may know of events that the local node missed.
 const RESTART_WINDOW_MS: u64 = 600_000;
 
 /// The workers that a control node hosts, each with its generation and fence.
 pub(super) type Hosted = BTreeMap<NodeId, (Generation, Fence)>;
 
-/// The hosted workers as persisted by a boot of this node.
+/// The hosted workers, as this node persisted them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct HostedSnapshot {
     /// The time of the snapshot, in milliseconds since the Unix epoch.

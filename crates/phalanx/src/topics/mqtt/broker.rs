@@ -63,7 +63,8 @@ impl Input {
     }
 }
 
-/// The maximum number of outputs handled per turn, before publishers and other nodes are served.
+/// The maximum number of outputs handled per iteration of the service's loop, so that publishers and other
+/// nodes are served in between.
 const OUTPUTS_MAX: usize = 1_000;
 
 /// A function that sends a request about clients to another control node.
@@ -207,7 +208,7 @@ impl Broker {
         self.clients.settled(now, receipt);
     }
 
-    /// Writes pending output, up to one turn's limit. Returns the next deadline, which is `now` if output
+    /// Writes pending output, up to `OUTPUTS_MAX` items. Returns the next deadline, which is `now` if output
     /// remains.
     pub(in crate::topics) fn flush(&mut self, now: Now, exchange: &mut Exchange) -> Option<Instant> {
         if self.clients.poll_timeout().is_some_and(|at| at <= now.at) {

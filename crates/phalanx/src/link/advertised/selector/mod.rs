@@ -1,9 +1,9 @@
 //! Selects the addresses that a control node advertises, based on its machine's interfaces and its links.
 //!
 //! Local addresses at which workers on other machines reach the node come first, because workers are
-//! redirected there. Next come local addresses at which control nodes see it. If none sees it at a local
-//! address, external addresses are advertised too: that of a NAT router, which then comes first, or that of a
-//! load balancer, which leads to other nodes as well.
+//! redirected there. Next come local addresses at which control nodes see the node. If no control node sees
+//! it at a local address, external addresses are advertised too. A NAT router's address is then listed first.
+//! A load balancer's address is not, because it also leads to other nodes.
 //!
 //! A worker on the same machine is no evidence of a route from elsewhere, because it can reach every local
 //! address.
@@ -38,8 +38,8 @@ pub(super) struct AddressSelector {
     /// The last observation from each control node, and whether the machine had the observed address at that
     /// time.
     observations: BTreeMap<NodeId, (Observation, bool)>,
-    /// The addresses that another control node has also advertised. They are remembered, or two nodes that
-    /// drop one at the same time would both pick it up again.
+    /// The addresses that another control node has also advertised. They are remembered because two nodes
+    /// that drop a shared address at the same time would otherwise both advertise it again.
     shared: BTreeSet<SocketAddr>,
     /// The number of workers on other machines that reach the node at each local address. An entry stays at
     /// zero when they have all left, because they may return.

@@ -229,8 +229,8 @@ fn any_seen() -> impl Strategy<Value = Option<Seen>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
-    /// Each step has the machine's addresses, the observations from new links, and the addresses that other
-    /// nodes advertise.
+    /// After each step, the selector must advertise a bounded, non-empty and stable list. A step sets the
+    /// machine's addresses, the observations from new links, and the addresses that other nodes advertise.
     #[test]
     fn selection_is_bounded_and_stable(
         moments in prop::collection::vec((
