@@ -105,8 +105,8 @@ impl World {
         Ok(id)
     }
 
-    /// Delivers frames until none is in flight. Event handlers finish `handled` batches, and leave any
-    /// further batch unfinished.
+    /// Delivers frames until none is in flight. Event handlers finish only the first `handled` batches and
+    /// leave later ones unfinished.
     fn settle(&mut self, mut handled: usize) -> Result<(), Box<dyn Error>> {
         loop {
             if let Some(sent) = self.worker.poll_transmit() {

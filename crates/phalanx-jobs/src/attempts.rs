@@ -45,13 +45,14 @@ const BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// The cap on the deadline and the retry timeout, which prevents clock overflow.
 const CALL_TIME_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The factor that extends the retry timeout of a query for a task's end while the worker's control node is
-/// down. Workers need up to 15 seconds to detect a control node that dies without closing its links, and a
-/// task's result is worth the wait.
+/// The factor by which the retry timeout is multiplied when a call waits for a task's end and the worker's
+/// control node is down. Workers need up to 15 seconds to detect a control node that dies without closing its
+/// links, and a task's result is worth the wait.
 const HOST_DOWN_TIMEOUT_FACTOR: u32 = 4;
 
-/// An attempt that lasts this long must have reached the worker, because an owner lookup is faster. Its
-/// failure therefore starts a new disruption, which resets the retry timeout and the backoff.
+/// The duration after which an attempt is assumed to have reached the worker, because an owner lookup takes
+/// less time. If such an attempt fails, the failure counts as a new disruption, which resets the retry
+/// timeout and the backoff.
 const SETTLED_AFTER: Duration = Duration::from_secs(5);
 
 /// The action to take after an attempt.
@@ -64,8 +65,8 @@ pub(crate) enum Next {
         /// The delay before the retry.
         backoff: Duration,
     },
-    /// Retry with a new call ID on the worker's current boot. The call certainly did not run, or is
-    /// idempotent.
+    /// Retry with a new call ID on the worker's current process. This is safe because the call certainly did
+    /// not run or is idempotent.
     RetryWithNewId,
 }
 
@@ -75,12 +76,14 @@ pub(crate) struct Attempts {
     deadline: Instant,
     retry_timeout: Duration,
     idempotent: bool,
-    /// Whether the call is bound to one boot of the worker, as a command to a task is.
+    /// Whether the call is valid for only one boot (process incarnation) of the worker, as a command to a
+    /// task is.
     bound: bool,
-    /// Whether the call queries a task's end, which any later boot of the worker may know.
+    /// Whether the call asks how a task ended. Such a call can also be answered after the worker restarts.
     for_end: bool,
     in_doubt: bool,
-    /// When the call first saw a failover or handover, during which a disconnected worker may still return.
+    /// When the call first saw a failover or handover. The retry timeout counts from this time, because a
+    /// disconnected worker may still return.
     disrupted_since: Option<Instant>,
     /// Whether the control node that hosted the worker is alive. If so, no failover is pending and only the
     /// worker is missing.
@@ -151,7 +154,7 @@ impl Attempts {
         self.host_is_alive = is_alive;
     }
 
-    /// Sets a new deadline, keeping what is known about an ongoing failover or handover.
+    /// Sets a new deadline for further attempts, keeping what is known about an ongoing failover or handover.
     pub(crate) fn begin_round(&mut self, deadline: Instant) {
         self.deadline = deadline;
     }
@@ -176,7 +179,8 @@ impl Attempts {
         let has_ended = outcome == Outcome::PROCESS_ENDED;
         let (reason, doubtful) = match outcome {
             Outcome::Done(_) | Outcome::Failed(_) | Outcome::Aborted(_) => return Next::Finish(outcome),
-            // Only the worker's next process can respond, and only an idempotent call may be sent to it.
+            // The worker's process has exited. Only its next process can respond, and only an idempotent call
+            // may be resent to it.
             Outcome::Unknown(_) if has_ended && !self.idempotent => {
                 return Next::Finish(Outcome::Unknown(Reason::NotConnected));
             }
@@ -290,7 +294,8 @@ mod tests {
         let mut attempts = Attempts::new(now, &CallOptions::default(), false);
         let away = Outcome::Unknown(Reason::NotConnected);
         assert_eq!(attempts.handle(now, Outcome::PROCESS_ENDED), Next::Finish(away.clone()));
-        // An idempotent call is retried for the next process until the retry timeout.
+        // After the worker's process exits, an idempotent call is retried until the retry timeout, so that it
+        // can reach the next process.
         let options = CallOptions { idempotent: true, ..CallOptions::default() };
         let mut attempts = Attempts::new(now, &options, false);
         assert!(matches!(attempts.handle(now, Outcome::PROCESS_ENDED), Next::Retry { .. }));

@@ -14,8 +14,8 @@ use std::hash::{BuildHasherDefault, Hasher};
 
 use crate::wire::CallId;
 
-/// The largest capacity that an empty map retains, enough for a few dozen regular callers. There are
-/// thousands of maps, and most see a larger burst at some point.
+/// The largest capacity that an empty map retains, enough for a few dozen regular callers. It is capped
+/// because there are thousands of maps, and most see a larger burst at some point.
 const RETAINED_CAPACITY_MAX: usize = 128;
 
 /// A hash map from call IDs to values, with deterministic iteration order.

@@ -54,9 +54,9 @@ pub trait Carrier: Send + Sync + 'static {
     fn wire(&self) -> u16 {
         1
     }
-    /// Returns the number of acknowledgements received that only the peer's process can have sent. While the
-    /// number grows, the process is alive. Returns `None` if something else acknowledges for the process, as
-    /// the kernel does for TCP.
+    /// Returns the number of link-level acknowledgements received from the peer's process itself. While the
+    /// number grows, the process is alive. Returns `None` if something else acknowledges on the process's
+    /// behalf, as the kernel does for TCP.
     fn acknowledged(&self) -> Option<u64> {
         None
     }

@@ -1,5 +1,5 @@
-//! The requests with which a control node delivers a certificate to a worker. The messages are opaque to the
-//! crates below the node.
+//! The requests with which a control node delivers a certificate to a worker. The messages are opaque to this
+//! crate and the other lower layers.
 //!
 //! This is a separate built-in class, so a worker without its own certificate refuses the request as an
 //! unknown class.

@@ -1,8 +1,8 @@
 //! Queries between control nodes about MQTT clients: where a client was last connected, and its stored
 //! session. Payloads are opaque to this layer.
 //!
-//! The queries are a built-in class so that an older node rejects them as an unknown class. The sessions of
-//! that node's clients then stay there.
+//! The queries are a built-in class so that an older node rejects them as an unknown class. The MQTT sessions
+//! of that node's clients then stay on that node.
 
 use bytes::Bytes;
 

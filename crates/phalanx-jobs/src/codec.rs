@@ -18,12 +18,12 @@ pub(crate) fn encode<T: Payload>(value: &T) -> Result<Bytes, Reason> {
     payload::encode(value).map_err(Reason::from)
 }
 
-/// Encodes a payload that a worker sends: a reply, output, error or event. Unlike [`encode`], tolerates a
-/// skipped field and leaves it to the reader to detect. There may be no reader, and the task has then still
-/// succeeded.
+/// Encodes a payload that a worker sends: a reply, output, error or event. Unlike [`encode`], this tolerates
+/// a skipped field and leaves it to the reader to detect, so that a task whose output nobody reads still
+/// succeeds.
 ///
 /// # Errors
-/// Otherwise fails like [`encode`].
+/// Fails like [`encode`], except on a skipped field.
 pub(crate) fn encode_from_worker<T: Payload>(value: &T) -> Result<Bytes, Reason> {
     match payload::encode(value) {
         Err(error @ PayloadError::FieldLeftOut { .. }) => {

@@ -43,7 +43,7 @@ pub const DISCONNECT_GRACE: Duration = Duration::from_secs(10);
 /// How long a control node keeps the state of a worker whose link is lost.
 pub const LOST_PROXY_KEPT: Duration = Duration::from_secs(120);
 
-/// How long a worker's current owner is protected from claims based only on another node seeing it as down.
+/// How long a worker rejects rival claims that rest only on the claimant seeing the current owner as down.
 /// This gives gossip time to converge.
 pub const OWNER_HELD_MIN: Duration = Duration::from_secs(10);
 

@@ -1,8 +1,8 @@
 //! A task's exit status, as shown in lists, events and records: a state, one line of text, and the exit code
 //! or signal of its program.
 //!
-//! A task whose program failed can still return an output, which is what its callers wait for. Operators and
-//! scripts care about the program's result, so the exit status reflects that.
+//! A task whose program failed can still return an output to its callers. Its exit status nevertheless shows
+//! the failure, because operators and scripts care about the program's result.
 
 use std::fmt;
 

@@ -55,12 +55,12 @@ pub trait JobHandler<C: JobClass>: Send + Sync + 'static {
         None
     }
 
-    /// Returns the tasks from earlier boots of this worker that are still running outside its process, or
-    /// that ended there unreported.
+    /// Returns the tasks started before this worker restarted that are still running outside its process, or
+    /// that have ended without being reported.
     ///
     /// The worker calls this once, before it has an owner. It resumes each task under its original ID by
-    /// calling [`JobHandler::task`] with [`TaskContext::is_kept`] set. All other tasks from earlier boots are
-    /// lost.
+    /// calling [`JobHandler::task`] with [`TaskContext::is_kept`] set. All other tasks from before the
+    /// restart are lost.
     ///
     /// If this method panics or takes longer than [`KEPT_TIMEOUT`](crate::KEPT_TIMEOUT), its future is
     /// dropped and none of the handler's tasks are kept.
@@ -78,13 +78,13 @@ pub trait JobHandler<C: JobClass>: Send + Sync + 'static {
 /// A task that survived a restart of its worker's process.
 #[derive(Debug, Clone)]
 pub struct Kept<C: JobClass> {
-    /// The task's ID from the worker's earlier boot.
+    /// The ID that the task had before the restart.
     pub id: TaskId,
-    /// What the task does when the worker has no owner: the value of [`TaskContext::on_disconnect`] in the
-    /// earlier boot.
+    /// What the task does when the worker has no owner: the value of [`TaskContext::on_disconnect`] before
+    /// the restart.
     pub on_disconnect: OnDisconnect,
-    /// The job, instance and attempt that the task belongs to: the value of [`TaskContext::instance`] in the
-    /// earlier boot.
+    /// The job, instance and attempt that the task belongs to: the value of [`TaskContext::instance`] before
+    /// the restart.
     pub instance: Option<Instance>,
     /// The input passed to [`JobHandler::task`] to resume the task. It need not contain all of the original
     /// input.
@@ -96,7 +96,7 @@ pub struct Kept<C: JobClass> {
 pub struct EventContext {
     /// The worker that runs the task.
     pub worker: NodeId,
-    /// The generation of the worker's boot. Together with `task` and `sequence`, it identifies the event
+    /// The generation of the worker's process. Together with `task` and `sequence`, it identifies the event
     /// uniquely.
     pub generation: Generation,
     /// The task that emitted the event.

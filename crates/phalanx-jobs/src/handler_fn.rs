@@ -1,7 +1,7 @@
 //! Adapters that turn closures into handlers: `request_fn`, `task_fn` and `event_fn`.
 //!
-//! Each call runs a clone of the closure. The future of an `async` closure borrows the closure's captures,
-//! and Rust cannot yet express that such a future is `Send`. The future of a clone owns its captures.
+//! Each call runs a clone of the closure, so that the call's future owns its captures. Otherwise the future
+//! of an `async` closure would borrow them, and Rust cannot yet express that such a future is `Send`.
 //! Captured counters and channels are still shared, because they are behind an `Arc`. A closure that mutates
 //! its captures does not compile, because the change would be lost.
 

@@ -3,7 +3,8 @@
 //!
 //! Two control nodes that consider each other dead may both start a replacement for the same instance. Call
 //! IDs cannot detect this because the calls differ, but attempt numbers can. The table does not cover
-//! attempts that this boot has forgotten or that run on other workers. The job supervisor orders those.
+//! attempts that this worker process has forgotten or that run on other workers. The job supervisor orders
+//! those.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,8 +12,8 @@ use crate::outcome::Reason;
 use crate::wire::{Instance, TaskId};
 
 /// The maximum number of instances without a task whose latest attempt number is remembered. It equals the
-/// number of finished tasks that a worker retains. Beyond it, the oldest instances are forgotten, and a stale
-/// start for one of them that was delayed for that long would be accepted.
+/// number of finished tasks that a worker retains. Beyond this limit, the oldest instances are forgotten, so
+/// a long-delayed stale start for one of them would be accepted.
 pub const ENDED_INSTANCES_MAX: usize = 4_096;
 
 /// A job's name and the name of one of its instances.

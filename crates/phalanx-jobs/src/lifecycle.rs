@@ -1,7 +1,7 @@
 //! Task states and summaries of task outcomes, as shown in listings, details and events.
 //!
-//! These reflect the view of the worker that runs the task. Only the node that starts a task knows whether it
-//! is waiting for a worker or is on an unreachable one, so there are no states for those cases.
+//! These reflect the view of the worker that runs the task. There are no states for a task that is waiting
+//! for a worker or is on an unreachable one, because only the node that starts the task knows that.
 
 use std::fmt;
 

@@ -16,7 +16,7 @@ pub enum Observation<'a> {
         worker: &'a Boot,
         /// The new owner, as authenticated by its link.
         control: &'a Boot,
-        /// The fence issued to the new owner.
+        /// The fencing token issued to the new owner.
         fence: Fence,
         /// Whether the previous owner handed the worker over.
         given: bool,
@@ -32,9 +32,9 @@ pub enum Observation<'a> {
         worker: &'a Boot,
         /// The call's ID.
         call: &'a CallId,
-        /// The generation of the worker boot to which the call was addressed.
+        /// The generation of the worker process to which the call was addressed.
         generation: Generation,
-        /// The fence that the call carried.
+        /// The fencing token that the call carried.
         fence: Fence,
     },
     /// The owner acknowledged a task's events up to a sequence number.

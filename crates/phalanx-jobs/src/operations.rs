@@ -71,8 +71,8 @@ pub enum Operation {
 /// The maximum number of tasks in one reply to [`Operation::Tasks`].
 pub const TASKS_PAGE_MAX: usize = 1_024;
 
-/// The maximum number of tasks in one reply to [`Operation::EndedTasks`]. The page is smaller because each
-/// entry may carry a panic message.
+/// The maximum number of tasks in one reply to [`Operation::EndedTasks`]. It is lower than `TASKS_PAGE_MAX`
+/// because each entry may carry a panic message.
 pub const ENDED_TASKS_PAGE_MAX: usize = 512;
 
 /// The reply to an [`Operation`].

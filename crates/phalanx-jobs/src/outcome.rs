@@ -31,10 +31,10 @@ pub enum Reason {
     /// The worker does not accept this kind of call in its current status.
     #[error("the worker is {0} and does not accept this call")]
     NotReady(NodeStatus),
-    /// The call carried a fence that is no longer current.
+    /// The call carried a fencing token that is no longer current.
     #[error("the call came from a control node that no longer hosts the worker")]
     Fenced,
-    /// The call was addressed to a different boot of the worker.
+    /// The call was addressed to a different process of the worker, which has since restarted.
     #[error("the worker has restarted since the call was made")]
     OtherGeneration,
     /// The call's deadline passed.
@@ -213,8 +213,8 @@ pub enum TaskError<E> {
 }
 
 impl Outcome {
-    /// The outcome that a worker's control node reports for a call that was in flight when the worker's
-    /// process ended, so no reply will come. Nodes of version 0.1 interpret it as a worker that is moving,
+    /// The outcome that a control node reports for a call that was in flight when the worker's process
+    /// exited. No reply will come. Nodes of version 0.1 interpret this outcome as a worker that is moving,
     /// and wait.
     pub(crate) const PROCESS_ENDED: Self = Self::Unknown(Reason::NotHosted);
 }

@@ -116,7 +116,7 @@ pub fn check_payload<T: Payload>(value: &T) -> Result<(), PayloadError> {
 /// allocation.
 const SMALL_BYTES: usize = 512;
 
-/// Serializes a value for the wire. Whether its type can be deserialized shows only at the receiver.
+/// Serializes a value for the wire. A type that cannot be deserialized is detected only at the receiver.
 pub(crate) fn encode<T: Payload>(value: &T) -> Result<Bytes, PayloadError> {
     let mut small = [0; SMALL_BYTES];
     if let Ok(bytes) = write(value, Slice::new(&mut small)) {
@@ -210,7 +210,8 @@ mod tests {
         }
     }
 
-    /// The lengths are chosen so that the stack buffer ends inside every field.
+    /// The encoder's output equals postcard's and round-trips. The lengths vary so that the end of the stack
+    /// buffer falls inside each field in turn.
     #[test]
     fn encoding_matches_postcard() {
         for length in 300..600 {
@@ -289,7 +290,8 @@ mod tests {
         assert_eq!(Reason::from(error), Reason::TooLarge { bytes, bytes_max: bytes - 3 });
     }
 
-    /// A caller may have only a stub for a type that only the worker deserializes.
+    /// Encoding must not deserialize the value, because a caller may have only a stub for a type that only
+    /// the worker deserializes.
     #[test]
     fn type_that_only_receiver_can_decode_is_sent() {
         struct Stub;

@@ -12,32 +12,32 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::wire::TaskId;
 
-/// The marker that precedes a pin's number. The chance that a body contains it there by accident is 1 in
-/// 2^128.
+/// The marker that precedes the pinned input's ID at the end of a task's encoded input. The chance that an
+/// input has these bytes there by accident is 1 in 2^128.
 const MARK: [u8; 16] =
     [0x9e, 0x1d, 0x53, 0xc8, 0x07, 0xf2, 0x6a, 0xb4, 0x31, 0xdd, 0x8f, 0x40, 0xe6, 0x7b, 0x15, 0xa9];
 
-/// The length of the trailer appended to a body: the marker and the pin's number.
+/// The length of the trailer appended to a task's encoded input: the marker and the pinned input's ID.
 const TRAILER_BYTES: usize = 32;
 
 /// A worker's store of pinned inputs, each reserved for one task. Its methods may block briefly.
 pub trait Shelf: Send + Sync + 'static {
-    /// Assigns the input pinned under the number `held` to `task` and returns its path. The path is valid
-    /// until [`let_go`](Self::let_go).
+    /// Assigns the pinned input with the ID `held` to `task` and returns its path. The path is valid until
+    /// [`let_go`](Self::let_go) is called.
     ///
     /// # Errors
     ///
     /// Returns an error if the pin does not exist or has expired.
     fn take(&self, held: u128, task: &TaskId) -> io::Result<PathBuf>;
 
-    /// Returns the path of the input assigned to a task that an earlier boot of the worker started.
+    /// Returns the path of the input assigned to a task that was started before the worker restarted.
     fn taken(&self, task: &TaskId) -> Option<PathBuf>;
 
     /// Releases the input of a task that has ended.
     fn let_go(&self, task: &TaskId);
 
-    /// Releases the inputs of all tasks from earlier boots except `tasks`, which continue. Called when the
-    /// worker starts.
+    /// Releases the inputs of all tasks from before the worker's restart, except those of `tasks`, which
+    /// continue. Called when the worker starts.
     fn keep_only(&self, tasks: &BTreeSet<TaskId>);
 
     /// Adds the condition of the store to the worker's metrics. Runs on the worker's driver, so it must not block.
@@ -47,7 +47,7 @@ pub trait Shelf: Send + Sync + 'static {
     }
 }
 
-/// Appends the pin number `held` to a task's encoded input.
+/// Appends `held`, the ID of a pinned input, to a task's encoded input.
 pub(crate) fn join(body: &Bytes, held: u128) -> Bytes {
     let mut joined = BytesMut::with_capacity(body.len() + TRAILER_BYTES);
     joined.put_slice(body);
@@ -56,8 +56,8 @@ pub(crate) fn join(body: &Bytes, held: u128) -> Bytes {
     joined.freeze()
 }
 
-/// Splits a task's encoded input into the original body and the pin number. Returns `None` if there is no pin
-/// number.
+/// Splits a task's encoded input into the original body and the ID of its pinned input. Returns `None` if no
+/// ID was appended.
 pub(crate) fn split(body: &Bytes) -> Option<(Bytes, u128)> {
     let at = body.len().checked_sub(TRAILER_BYTES)?;
     let number = body[at..].strip_prefix(&MARK)?;

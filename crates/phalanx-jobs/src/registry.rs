@@ -151,7 +151,8 @@ pub(crate) struct TaskParts {
     pub(crate) data: Option<PathBuf>,
 }
 
-/// A kept task with its input encoded, so that it does not depend on the class's types.
+/// A task that survived a worker restart, with its input encoded so that it does not depend on the class's
+/// types.
 pub(crate) struct AnyKept {
     pub(crate) id: TaskId,
     pub(crate) class: ClassId,
@@ -169,7 +170,8 @@ pub(crate) trait AnyJob: Send + Sync {
     fn task(&self, parts: TaskParts, body: Bytes) -> BoxFuture<'static, TaskEnd>;
     /// Returns the handler's limit on concurrent tasks, if it has its own.
     fn tasks_max(&self) -> Option<usize>;
-    /// Returns the tasks from earlier boots to resume. Returns none if the handler panics.
+    /// Returns the tasks that survived a worker restart and should be resumed. Returns no tasks if the
+    /// handler panics.
     fn kept(&self) -> BoxFuture<'static, Vec<AnyKept>>;
     fn shelf(&self) -> Option<Arc<dyn Shelf>>;
 }

@@ -1,8 +1,8 @@
 //! The worker's table of started calls, which makes a call run at most once however often it arrives.
 //!
 //! The worker checks the table first, even before the fence. A call that has already started gets its stored
-//! outcome, or *unknown* if the outcome was evicted. Each caller's IDs increase, so one number per caller,
-//! the floor, covers all evicted calls. A call at or below the floor never runs.
+//! outcome, or *unknown* if the outcome was evicted. Each caller's IDs increase, so the table keeps only the
+//! highest evicted sequence number per caller, called the floor. A call at or below the floor never runs.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -20,8 +20,8 @@ pub const ENDED_CALLS_MAX: usize = 8_192;
 /// The maximum total size in bytes of the outcomes kept for retries.
 pub const ENDED_BYTES_MAX: usize = 16 << 20;
 
-/// The maximum number of callers that a worker tracks. Each control node counts once, because a new boot
-/// replaces the old one.
+/// The maximum number of callers that a worker tracks. Each control node counts once, because its entry is
+/// replaced when it restarts.
 pub const CALLERS_MAX: usize = 1_024;
 
 /// The state of a call in a [`BegunTable`].
@@ -111,7 +111,7 @@ impl BegunTable {
         self.running += 1;
     }
 
-    /// Records the outcome of a call from an earlier boot of the worker, so that a retry gets that outcome.
+    /// Records the outcome of a call made before the worker restarted, so that a retry gets that outcome.
     pub fn adopt(&mut self, id: &CallId, outcome: Outcome) {
         // No link waits for the outcome, and no real link has the number `u64::MAX`.
         self.begin(id.clone(), LinkNumber(u64::MAX));

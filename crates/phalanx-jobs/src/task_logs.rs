@@ -113,7 +113,7 @@ impl TaskLogs {
     }
 
     /// Frees space by dropping all lines of the earliest finished task. If there is none, drops the older
-    /// half of the largest log, so that the search for it is rarely repeated.
+    /// half of the largest log. Dropping that much keeps the search for the largest log rare.
     fn evict(&mut self) {
         if let Some(oldest) = self.ended.pop_front() {
             return self.remove(&oldest);

@@ -1,5 +1,6 @@
 //! The task's side of a transfer. An incoming transfer yields chunks in order, then a verified end or an
-//! error. An outgoing transfer carries the caller's note, accepts chunks, and reports the result.
+//! error. An outgoing transfer carries the caller's description of the requested data (the note), accepts
+//! chunks, and reports the result.
 //!
 //! Chunks wait in a short bounded queue, so a slow end applies backpressure to the other end and affects
 //! nothing else.
@@ -49,8 +50,8 @@ impl From<TransferError> for String {
 #[derive(Debug)]
 pub(crate) enum IncomingItem {
     Chunk(Bytes),
-    /// All data has arrived and the hash matches. The task signals the channel when it reads this, and the
-    /// sender then gets its receipt.
+    /// All data has arrived and the hash matches. When the task reads this item, it signals the channel, and
+    /// the transfer's sender then gets its receipt.
     End(Receipt, Sender<()>),
     Failed(TransferError),
 }

@@ -16,7 +16,8 @@ pub enum DrainKind {
     /// Like `UntilRestart`, but started by the provisioner, which may cancel it.
     ScaleDown,
     /// A request that the worker persist the drain. The worker answers with `Persistent` once the drain is
-    /// stored. A worker older than 0.1.13 echoes the request, so the caller can tell that nothing was stored.
+    /// stored. A worker older than 0.1.13 returns `PersistRequested` unchanged, so the caller can tell that
+    /// nothing was stored.
     PersistRequested,
     /// A drain that is saved in the worker's store, and ends only when an operator makes the worker ready.
     Persistent,
@@ -56,7 +57,8 @@ pub trait DrainStore: Send + Sync + 'static {
     /// Returns whether the stored flag marks the worker as drained.
     fn is_drained(&self) -> bool;
 
-    /// Sets the drained flag and returns whether it was persisted. If not, the flag is cleared again.
+    /// Sets the drained flag and returns whether it was persisted. If persisting fails, the flag is cleared
+    /// again.
     fn set(&self) -> BoxFuture<'_, bool>;
 
     /// Clears the drained flag. The store retries a failed write automatically.

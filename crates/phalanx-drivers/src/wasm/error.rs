@@ -8,9 +8,9 @@ use super::names::shortened;
 /// The maximum length in bytes of compiler or guest text included in an error.
 pub const TEXT_BYTES_MAX: usize = 512;
 
-/// An error from managing a module or running a function. For the variants before [`WasmError::OutOfFuel`],
-/// nothing has run or changed. From that variant on, the guest has started, and its data writes and events
-/// remain in effect.
+/// An error from managing a module or running a function. If the variant is listed before
+/// [`WasmError::OutOfFuel`], nothing has run or changed. For that variant and all later ones, the guest has
+/// started, and its data writes and events remain in effect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum WasmError {
     /// The module has no signature.
@@ -149,7 +149,7 @@ pub enum WasmError {
     /// The guest ran out of fuel.
     #[error("the function ran out of fuel (limit: {fuel_max}): make it do less, or raise `fuel_max`")]
     OutOfFuel {
-        /// The fuel limit per turn.
+        /// The fuel limit of one call, or of a task's execution between two waits for a command.
         fuel_max: u64,
     },
     /// The guest exceeded its time limit.

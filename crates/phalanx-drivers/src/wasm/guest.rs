@@ -43,7 +43,8 @@ pub(super) struct Guest {
     turn_end: u64,
 }
 
-/// Starts a turn by resetting the guest's fuel and time limit.
+/// Resets the guest's fuel and time limit at the start of a turn. A turn is one call, or a task's execution
+/// between two waits for a command.
 pub(super) fn begin_turn(mut store: StoreContextMut<'_, Guest>) -> wasmtime::Result<()> {
     store.set_fuel(store.data().limits.fuel_max)?;
     store.set_epoch_deadline(1);

@@ -1,8 +1,9 @@
 //! The host functions, which are all that a guest can access. `docs/reference/drivers.md` documents their
 //! grants, parameters and results.
 //!
-//! Data is passed as ranges in the guest's memory. An out-of-bounds range ends the guest. A valid range that
-//! is too large, over a limit, or not allowed in this context returns a negative code and has no effect.
+//! Data is passed as ranges in the guest's memory. An out-of-bounds range terminates the guest. If the range
+//! is valid but the operation exceeds a limit or is not allowed in this context, the host function returns a
+//! negative code and has no effect.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Runs a guest as a call or a task. The guest has its own thread and sends its task requests for events and
-//! commands.
+//! Runs a guest as a call or a task. The guest runs on its own thread. To emit events and receive commands,
+//! it sends requests to its async task.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -41,8 +41,8 @@ pub(super) async fn run(
         let _permit = permit;
         execution::run(&machine, start)
     });
-    // Record the timeout before dropping anything, because a guest whose request is dropped checks for the
-    // reason.
+    // Record the timeout before dropping anything, because a guest whose request is dropped looks up why it
+    // was stopped.
     let task_timeout = async {
         sleep(host.machine().limits.task_time).await;
         stop_guard.time_out();

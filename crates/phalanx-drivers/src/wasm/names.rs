@@ -1,5 +1,5 @@
-//! Validates module and version names. They are signed and become file names, so they are restricted to
-//! characters that no file system folds or forbids.
+//! Validates module and version names. The names are signed and become file names, so they may contain only
+//! characters that every file system accepts and stores unchanged.
 
 use super::error::WasmError;
 

@@ -12,14 +12,14 @@ use super::error::WasmError;
 use super::names::{self, NAME_BYTES_MAX};
 use super::signing::{SignerKey, unknown_key_error, verify};
 
-/// The maximum number of signing keys in a policy. Needing more suggests that a shared key should be used.
+/// The maximum number of signing keys in a policy. If more signers are needed, they should share a key.
 pub const SIGNERS_MAX: usize = 64;
 
-/// The upper bound for the module size limit in bytes, because a module is held in memory while it is
-/// received.
+/// The highest value allowed for `module_bytes_max`. It is capped because a module is held in memory while it
+/// is received.
 const MODULE_BYTES_CEILING: u64 = 64 << 20;
-/// The upper bound for the module count limit. With `VERSIONS_CEILING`, it keeps the full listing within one
-/// message.
+/// The highest value allowed for `modules_max`. Together with `VERSIONS_CEILING`, it ensures that the list of
+/// all modules fits in one message.
 const MODULES_CEILING: usize = 128;
 const VERSIONS_CEILING: usize = 16;
 /// The upper bound for the size of an output, event or reply: one message minus its envelope.
@@ -51,8 +51,8 @@ pub struct WasmLimits {
     pub versions_max: usize,
     /// The maximum total size of all modules in bytes. Their compiled code is several times larger.
     pub sources_bytes_max: u64,
-    /// The time limit for compiling a module. A slower module is rejected, but its compilation finishes in
-    /// the background.
+    /// The time limit for compiling a module. A module that takes longer is rejected, but its compilation
+    /// continues in the background until it finishes.
     pub compile_time: Duration,
     /// The maximum number of concurrent pushes. Each holds its module in memory.
     pub pushes_max: usize,

@@ -14,7 +14,7 @@ use super::compiled::Compiled;
 use super::error::WasmError;
 use super::server::WasmHost;
 
-/// How long to wait for the next chunk. Longer than it takes to detect a lost link.
+/// How long to wait for the next chunk of a module. This is longer than it takes to detect a lost link.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Receives, compiles and stores a module. Dropping the future leaves nothing behind, unless the write to

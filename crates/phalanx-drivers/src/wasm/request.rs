@@ -12,7 +12,7 @@ pub(super) enum GuestRequest {
     Emit(Bytes, oneshot::Sender<bool>),
     /// Wait up to this long for a command.
     Wait(Duration, oneshot::Sender<WaitOutcome>),
-    /// Reply to the current command. The result is whether there was one.
+    /// Reply to the current command. The result is whether a command was waiting for a reply.
     Reply(Bytes, oneshot::Sender<bool>),
 }
 

@@ -1,6 +1,6 @@
-//! Benchmarks the cost of a small request in the cores, without sockets or threads.
-//! `cargo bench -p phalanx-jobs --bench cores` measures time. `cargo xtask instructions` counts instructions,
-//! which do not depend on the machine's load.
+//! Benchmarks the cost of a small request in the I/O-free state machines (the cores), without sockets or
+//! threads. `cargo bench -p phalanx-jobs --bench cores` measures time. `cargo xtask instructions` counts
+//! instructions, which do not depend on the machine's load.
 
 #![allow(
     clippy::disallowed_methods,

@@ -1,4 +1,5 @@
-//! The stop grace and the lease of a task. The worker's driver updates them while the task runs, and the handler reads the latest values.
+//! A task's stop grace period and lease expiry time. The worker's I/O driver updates them while the task
+//! runs, and the handler reads the latest values.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -14,7 +15,7 @@ pub(crate) struct Deadlines {
     /// How long the task may run without an owner; `None` for no limit.
     stop_after: Option<Duration>,
     values: Mutex<Values>,
-    /// Holds one message while the handler has not seen a change.
+    /// A notification channel that holds one message while there is a change that the handler has not seen.
     changed: (Sender<()>, Receiver<()>),
 }
 
@@ -42,7 +43,7 @@ impl Deadlines {
         self.notify();
     }
 
-    /// Renews the task's lease, given the expiry time of the worker's own.
+    /// Renews the task's lease, so that it expires `stop_after` later than the worker's lease.
     pub(crate) fn renew(&self, worker_lease: Instant) {
         if let Some(stop_after) = self.stop_after {
             // An expiry time that overflows the clock means no expiry.
@@ -52,7 +53,7 @@ impl Deadlines {
     }
 
     fn notify(&self) {
-        // A full channel already announces a change.
+        // If the channel is full, a notification is already pending.
         let _ = self.changed.0.try_send(());
     }
 
@@ -69,9 +70,9 @@ impl<C: JobClass> TaskContext<C> {
         self.shared.deadlines.values().stop_grace
     }
 
-    /// Returns when work outside this process must begin to stop, unless the lease is renewed first. Returns
-    /// `None` for a task that may run without an owner indefinitely, and for a kept task until the worker has
-    /// an owner.
+    /// Returns when the task's work outside this process must begin to stop, unless the lease is renewed
+    /// first. Returns `None` if the task may run without an owner indefinitely. For a task that survived a
+    /// worker restart, also returns `None` until the worker has an owner.
     #[doc(hidden)]
     #[must_use]
     pub fn lease(&self) -> Option<Instant> {

@@ -97,7 +97,7 @@ impl RequestContext {
         &self.worker
     }
 
-    /// Returns the boot of the control node at which the request entered the cluster.
+    /// Returns the name and generation of the control node at which the request entered the cluster.
     #[must_use]
     pub fn caller(&self) -> &Boot {
         &self.call.caller

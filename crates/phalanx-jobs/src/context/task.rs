@@ -139,7 +139,8 @@ impl<C: JobClass> TaskContext<C> {
     }
 
     /// Returns the job instance and attempt that this task runs, if it belongs to a job. Attempt numbers
-    /// always increase, so a handler can use them to fence state stored under the instance's name.
+    /// always increase, so a handler can use them as fencing tokens for state stored under the instance's
+    /// name.
     #[must_use]
     pub fn instance(&self) -> Option<&Instance> {
         self.instance.as_ref()
@@ -165,8 +166,8 @@ impl<C: JobClass> TaskContext<C> {
         self.data.as_deref()
     }
 
-    /// Returns whether the task was started in an earlier boot of the worker and reported by
-    /// [`JobHandler::kept`](crate::JobHandler::kept).
+    /// Returns whether the task was started before the worker last restarted, and was resumed because
+    /// [`JobHandler::kept`](crate::JobHandler::kept) reported it.
     #[must_use]
     pub fn is_kept(&self) -> bool {
         self.shared.kept
@@ -178,8 +179,8 @@ impl<C: JobClass> TaskContext<C> {
         self.shared.on_disconnect
     }
 
-    /// Returns whether the task was asked to stop. A task that is dropped without a stop request is dropped
-    /// because its worker is exiting, and work that outlives the worker's process should then continue.
+    /// Returns whether the task was asked to stop. If a task is dropped while this is `false`, its worker is
+    /// exiting, and any work that outlives the worker's process should be left running.
     #[must_use]
     pub fn is_stop_requested(&self) -> bool {
         self.shared.stop_requested.load(Ordering::Relaxed)
@@ -201,10 +202,10 @@ impl<C: JobClass> TaskContext<C> {
         let _ = self.to_driver.send(FromUser::Stopping(self.task.clone())).await;
     }
 
-    /// Sets whether the task's work continues after the worker's process exits, to be reported to the next
-    /// boot by [`JobHandler::kept`](crate::JobHandler::kept). Such a task is left running when the whole
-    /// worker stops, but still stops on a request for that task. Cancellation safe: the setting is sent
-    /// entirely or not at all.
+    /// Sets whether the task's work continues after the worker's process exits.
+    /// [`JobHandler::kept`](crate::JobHandler::kept) must then report the task to the restarted worker. Such
+    /// a task is left running when the whole worker stops, but still stops on a request for that task.
+    /// Cancellation safe: the setting is sent entirely or not at all.
     pub async fn outlive_worker(&self, outlives: bool) {
         // A stopped worker no longer stops its tasks.
         let _ = self.to_driver.send(FromUser::Outlives(self.task.clone(), outlives)).await;
@@ -213,8 +214,8 @@ impl<C: JobClass> TaskContext<C> {
     /// Waits for the next command, status change or stop request. Returns `None` when the worker shuts down.
     /// Cancellation safe.
     ///
-    /// Receive promptly: once [`COMMANDS_MAX`](crate::COMMANDS_MAX) commands are waiting, the task gets no
-    /// more.
+    /// Call this promptly: while [`COMMANDS_MAX`](crate::COMMANDS_MAX) commands are waiting, further commands
+    /// are refused.
     pub async fn recv(&self) -> Option<Signal<C>> {
         loop {
             match self.signals.recv().await.ok()? {
@@ -270,7 +271,7 @@ impl<C: JobClass> TaskContext<C> {
     /// may not have been logged.
     pub async fn log(&self, text: impl AsRef<str>) {
         let lines = lines_of(text.as_ref());
-        // A worker that is shutting down discards this.
+        // Ignore the error: a worker that is shutting down discards the lines.
         let _ = self.to_driver.send(FromUser::Log(self.task.clone(), lines)).await;
     }
 
@@ -278,7 +279,7 @@ impl<C: JobClass> TaskContext<C> {
     /// task ends. The worker keeps the report as long as the task's result, and callers read it with
     /// `WorkerHandle::task_exit`. Cancellation safe: the report is sent entirely or not at all.
     pub async fn program_ended(&self, exit: ProgramExit) {
-        // A worker that is shutting down discards this.
+        // Ignore the error: a worker that is shutting down discards the report.
         let _ = self.to_driver.send(FromUser::Exit(self.task.clone(), exit)).await;
     }
 
@@ -288,7 +289,7 @@ impl<C: JobClass> TaskContext<C> {
     /// or not at all.
     pub async fn note_program(&self, program: impl IntoIterator<Item = impl Into<String>>) {
         let program = truncate_command_line(program.into_iter().map(Into::into));
-        // A worker that is shutting down discards this.
+        // Ignore the error: a worker that is shutting down discards the report.
         let _ = self.to_driver.send(FromUser::Program(self.task.clone(), program)).await;
     }
 
@@ -297,7 +298,7 @@ impl<C: JobClass> TaskContext<C> {
     /// truncated, and a later call replaces an earlier one. Cancellation safe: the report is sent entirely or
     /// not at all.
     pub async fn explain_end(&self, why: impl AsRef<str>) {
-        // A worker that is shutting down discards this.
+        // Ignore the error: a worker that is shutting down discards the report.
         let _ = self
             .to_driver
             .send(FromUser::ExitReason(self.task.clone(), normalize_reason(why.as_ref())))
@@ -308,7 +309,7 @@ impl<C: JobClass> TaskContext<C> {
     /// checks](crate::HealthQuestions), its supervisor continues a rolling update only once this task is
     /// healthy. Cancellation safe: the report is sent entirely or not at all.
     pub async fn note_health(&self, is_healthy: bool) {
-        // A worker that is shutting down discards this.
+        // Ignore the error: a worker that is shutting down discards the report.
         let _ = self.to_driver.send(FromUser::Health(self.task.clone(), is_healthy)).await;
     }
 

@@ -1,5 +1,5 @@
-//! A worker's event logs across its boots: those of the current boot, and those of earlier boots until their
-//! handlers have processed the tasks' ends.
+//! A worker's event logs across restarts. Each run of the worker's process is a boot. The logs of an earlier
+//! boot are kept until their handlers have processed the tasks' ends.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -70,8 +70,8 @@ impl Boots {
         !self.closing.is_empty()
     }
 
-    /// Returns whether the events of `task` in the given boot are followed, even if only to report the task
-    /// as lost. For a task that continues in the current boot, only the current boot counts.
+    /// Returns whether this node tracks the events of `task` in the boot with this generation, even if only
+    /// to report the task as lost. A task that survived a restart is tracked only under the current boot.
     pub(super) fn follows(&self, generation: Generation, task: &TaskId) -> bool {
         let continues = self.current.as_ref().is_some_and(|current| current.contains(task));
         let closing = self.closing.iter().filter(|_| !continues && !planted!("closing-state-lost"));
@@ -170,7 +170,7 @@ impl Boots {
         self.update_state_budget();
     }
 
-    /// Limits the current boot's task states to the memory that earlier boots leave free.
+    /// Sets the memory budget for the current boot's task states to what earlier boots leave free.
     fn update_state_budget(&mut self) {
         let taken = self.closing.iter().map(BootLogs::states_bytes).sum();
         self.current.iter_mut().for_each(|current| current.reserve_for_earlier_boots(taken));

@@ -15,14 +15,14 @@ pub(super) enum Claim {
     Redirected,
     /// An attach is in flight or, if it was refused, will be retried at `retry_at`.
     Attaching { retry_at: Option<Instant> },
-    /// The worker accepted this node as its host under this fence.
+    /// The worker accepted this node as its host and issued this fencing token.
     Active(Fence),
     /// This node hosts the worker under this fence and is handing it over to another control node.
     HandingOver(Fence, Handover),
 }
 
 impl Claim {
-    /// Returns the current fence if this node holds it.
+    /// Returns the worker's current fencing token if this node holds it.
     pub(super) fn fence(&self) -> Option<Fence> {
         match self {
             Self::Active(fence) | Self::HandingOver(fence, _) => Some(*fence),
@@ -40,8 +40,9 @@ impl Claim {
         }
     }
 
-    /// Returns whether the worker must send heartbeats. A redirected worker need not, nor does a control node
-    /// that this one does not own. Their links have their own keep-alive.
+    /// Returns whether the worker must send heartbeats. Two kinds of worker need not, because their links
+    /// have their own keep-alive: a redirected worker, and another control node's worker that this node does
+    /// not own.
     pub(super) fn expects_heartbeats(&self) -> bool {
         !matches!(self, Self::None | Self::Redirected)
     }

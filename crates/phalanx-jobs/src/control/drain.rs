@@ -49,8 +49,9 @@ pub struct DrainProgress {
     pub released: usize,
     /// The number of workers that the node still hosts.
     pub left: usize,
-    /// The reasons that block the remaining workers, that blocked the released ones, or that moved workers
-    /// still have calls in flight. Lists at most [`BLOCKED_NAMED_MAX`], actionable reasons first.
+    /// The blocked workers with their reasons: those that remain, those that were released, and those that
+    /// have moved but still have calls in flight. Lists at most [`BLOCKED_NAMED_MAX`], actionable reasons
+    /// first.
     pub blocked: Vec<Blocked>,
     /// Whether the drain has finished. Workers counted in `left` then stay, because no other control node can
     /// take them.

@@ -45,14 +45,14 @@ pub(crate) struct BootLogs {
     has_warned: bool,
     /// Task states from the previous owner's handover offer, which are too large for the worker to store.
     offered: BTreeMap<TaskId, Bytes>,
-    /// Tasks whose end was handled, with its sequence number. If the acknowledgement is lost, the worker
-    /// sends the log again.
+    /// The tasks whose end was handled, each with the sequence number of that end. They are remembered
+    /// because the worker resends a log if its final acknowledgement is lost.
     ended: VecDeque<PendingAck>,
     /// The number of snapshots still expected in the current session.
     expected: usize,
     /// The number of logs acknowledged to their end in the current session.
     closed: u64,
-    /// Whether the boot has ended and the loss of its tasks has been reported.
+    /// Whether this worker process has ended and the loss of its tasks has been reported.
     is_closed: bool,
 }
 
@@ -144,8 +144,8 @@ impl BootLogs {
         // A retried start of a task that has already ended must not reopen its log.
         if !self.ended.iter().any(|ended| ended.task == task) {
             let log = self.tasks.entry(task).or_insert_with(|| TaskEventLog::new(class, instance));
-            // A start that was lost in transit is already known here, and has no snapshot because the task
-            // begins only now.
+            // If an earlier start was lost in transit, the log already exists here. The worker sends no
+            // snapshot for it, because the task begins only now, so confirm it here.
             log.confirmed |= log.cursor.handled() == 0;
         }
     }
@@ -190,8 +190,9 @@ impl BootLogs {
         CursorsDigest::of(self.closed, self.tasks.iter().map(|(task, log)| (task, log.cursor.handled())))
     }
 
-    /// Returns the states that the worker does not store, for a handover offer: the states not yet passed to
-    /// a handler, and the IDs of tasks whose state a handler holds.
+    /// Returns the handler states that the worker does not store and that a handover offer must therefore
+    /// carry. The first list has the states not yet passed to a handler. The second has the IDs of tasks
+    /// whose state a handler holds.
     pub(crate) fn states_to_offer(&self) -> (Vec<TaskState>, Vec<TaskId>) {
         let (mut waiting, mut with_handler) = (Vec::new(), Vec::new());
         for (task, log) in self.tasks.iter().filter(|(_, log)| !log.kept_by_worker) {
@@ -204,8 +205,8 @@ impl BootLogs {
         (waiting, with_handler)
     }
 
-    /// Closes the logs after a worker restart by queuing a gap and a lost end for each task's handler. Skips
-    /// tasks that continue in the next boot, which has its own logs for them.
+    /// Closes the logs after a worker restart by queuing a gap and a `Lost` end for each task's handler.
+    /// Skips tasks that survived the restart, because they get new logs.
     pub(super) fn close(
         &mut self,
         now: Instant,
@@ -317,8 +318,9 @@ impl TaskEventLog {
 /// acknowledgement.
 const BATCH_MAX: usize = 64;
 
-/// The number of ended tasks remembered in case their last acknowledgement is lost. Each such task occupies
-/// an in-flight entry at the worker, and acknowledgements arrive in order, so the event window is the bound.
+/// The number of ended tasks remembered in case their last acknowledgement is lost. The event window is
+/// enough, because each such task occupies an in-flight entry at the worker and acknowledgements arrive in
+/// order.
 const ENDED_MAX: usize = EVENTS_IN_FLIGHT_MAX;
 
 impl BootLogs {
@@ -564,7 +566,8 @@ impl BootLogs {
         }
         let (through, checkpoint) = (log.cursor.handled(), log.checkpoint.clone());
         if through > acked {
-            // The acknowledgement is sent again, with this checkpoint.
+            // The worker missed the last acknowledgement. It is resent with this checkpoint, which the worker
+            // then stores.
             log.kept_by_worker = checkpoint.is_some();
         }
         if exceeds {

@@ -9,9 +9,9 @@ use super::claim::Claim;
 use super::proxy::Proxy;
 use crate::ownership::Owners;
 
-/// How long a control node waits for its own worker's owner before hosting the worker itself. The owner may
-/// be alive but have no link to this node. Other workers report being stranded, but a control node's own
-/// worker does not dial owners.
+/// How long a control node waits for its built-in worker to be claimed by the owner before hosting that
+/// worker itself. The owner may be alive but have no link to this node. A timeout is needed because the
+/// built-in worker does not dial owners, so unlike other workers it never reports being stranded.
 const OWN_WORKER_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Proxy {
@@ -41,8 +41,8 @@ impl Proxy {
         self.apply_placement(now, owners, fx);
     }
 
-    /// Starts or clears the timer for claiming this node's own worker, depending on whether it has a host.
-    /// Runs after each placement step.
+    /// Starts the timer for claiming this node's own worker if that worker has no host, and clears the timer
+    /// otherwise. Runs after each placement step.
     pub(super) fn watch_own_worker(&mut self, now: Instant, owners: &dyn Owners) {
         let is_idle = matches!(self.claim, Claim::None | Claim::Redirected) && self.link.is_some();
         let is_own = owners.is_me(&self.worker) && self.acting.is_some();

@@ -38,8 +38,8 @@ impl Proxy {
         matches!(&self.claim, Claim::HandingOver(_, handover) if handover.counts())
     }
 
-    /// Starts handing the worker over to its acting owner. A worker that dials is redirected to open a second
-    /// link, to that owner.
+    /// Starts handing the worker over to its acting owner. A worker that dials control nodes is told by a
+    /// redirect to open a second link, to that owner.
     pub(crate) fn start_handover(&mut self, now: Instant, owners: &dyn Owners, fx: &mut Effects) {
         let (Claim::Active(fence), Some(acting), Some(link)) = (&self.claim, &self.acting, &self.link) else {
             return;

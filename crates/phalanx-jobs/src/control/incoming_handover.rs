@@ -29,11 +29,11 @@ impl From<&Offer> for OfferId {
 pub(super) struct HandoverReceiver {
     /// The accepted offer and its expiry time.
     offer: Option<(Offer, Instant)>,
-    /// The last declined offer. A late duplicate must not be accepted, because its sender has resumed hosting
-    /// the worker.
+    /// The last declined offer. A late duplicate of it must not be accepted, because its sender has resumed
+    /// hosting the worker.
     declined: Option<OfferId>,
-    /// The last accepted offer. A duplicate must not be declined, because its sender must not resume hosting
-    /// the worker.
+    /// The last accepted offer. A duplicate of it must not be declined, because that would let its sender
+    /// resume hosting the worker.
     taken: Option<OfferId>,
 }
 

@@ -23,8 +23,9 @@ use crate::wire::{CHECKPOINT_BYTES_MAX, EventBody, PAYLOAD_BYTES_MAX, TaskId};
 /// checkpoint.
 pub(super) const STATES_BYTES_MAX: usize = 4_096 * CHECKPOINT_BYTES_MAX;
 
-/// The limits on the number and total size of event log entries. Each is twice the worker's in-flight window,
-/// because after a lost link the worker may resend entries that handlers are still processing.
+/// The maximum number of queued event log entries. This limit and `EVENTS_BYTES_MAX` are twice the worker's
+/// in-flight window, because after a lost link the worker may resend entries that handlers are still
+/// processing.
 pub(super) const ENTRIES_MAX: usize = 2 * EVENTS_IN_FLIGHT_MAX;
 pub(super) const EVENTS_BYTES_MAX: usize = 2 * (EVENTS_IN_FLIGHT_BYTES_MAX + PAYLOAD_BYTES_MAX);
 
@@ -32,8 +33,8 @@ pub(super) const EVENTS_BYTES_MAX: usize = 2 * (EVENTS_IN_FLIGHT_BYTES_MAX + PAY
 /// that are starting.
 pub(super) const TASKS_MAX: usize = 2 * LOGS_MAX;
 
-/// The maximum number of job classes per worker: those of its application, and as many again for the built-in
-/// classes of later versions.
+/// The maximum number of job classes per worker: the limit for application classes, doubled to allow for the
+/// built-in classes of later versions.
 pub(super) const CLASSES_MAX: usize = 2 * JOB_CLASSES_MAX;
 
 /// A memory limit that a worker has exceeded. The message states the consequence.

@@ -19,7 +19,7 @@ pub(super) struct Loss {
 }
 
 impl Loss {
-    /// Returns how long to wait for a worker that is expected to reconnect.
+    /// Returns the deadline for the worker to reconnect, if it is expected to.
     pub(super) fn reconnect_deadline(self) -> Option<Instant> {
         self.is_reconnecting.then(|| self.at + RECONNECT_TIMEOUT)
     }

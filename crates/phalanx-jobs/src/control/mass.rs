@@ -17,8 +17,8 @@ use phalanx_base::NodeId;
 /// The time window within which lost workers count toward the same mass failure.
 pub const MASS_WINDOW: Duration = Duration::from_secs(30);
 
-/// The minimum number of known workers for declaring a mass failure. Two of three workers may well fail
-/// independently.
+/// The minimum number of known workers for declaring a mass failure. With fewer, a majority, such as two of
+/// three, could plausibly fail independently.
 pub const MASS_KNOWN_MIN: usize = 4;
 
 /// The state of a worker in this node's loss counts.
@@ -56,7 +56,7 @@ impl LossCounts {
         })
     }
 
-    /// Returns the number of workers that this node had at the start of the window.
+    /// Returns the number of workers that this node hosted at the start of `MASS_WINDOW`.
     fn known(self) -> usize {
         self.hosted + self.recent
     }
@@ -188,7 +188,7 @@ mod tests {
     fn further_losses_prolong_mass_failure() {
         let mut mass = MassFailure::default();
         assert!(mass.handle_counts(counts(8, 10, 10)).is_some());
-        // The first ten are forgotten when eight more are lost.
+        // Eight more workers are lost, and then the first ten are forgotten. The mass failure continues.
         assert_eq!(mass.handle_counts(counts(0, 8, 18)), None);
         assert_eq!(mass.handle_counts(counts(0, 8, 8)), None, "most are still lost");
         assert_eq!(mass.handle_counts(counts(0, 0, 8)), Some(MassChange::Ended));
@@ -209,9 +209,9 @@ mod tests {
     }
 
     proptest! {
-        /// Checks against a model that recounts at each step. The counts match, a mass failure begins exactly
-        /// when most of four or more workers are lost within the window and lasts until most return, and the
-        /// next timeout is always within the window.
+        /// Checks against a model that recounts at each step. The counts must match the model. A mass failure
+        /// must begin exactly when most of four or more workers are lost within the window, and last until
+        /// most return. The next timeout must always be within the window.
         #[test]
         fn counts_match_model_and_window_is_bounded(turns in actions()) {
             let names: Vec<NodeId> = (0..12).map(|number| NodeId::new(&format!("w{number}")).unwrap()).collect();

@@ -20,7 +20,7 @@ pub struct MissedWorker {
     pub worker: NodeId,
     /// The generation of the worker's last known boot.
     pub generation: Generation,
-    /// The fence under which this node hosted the worker.
+    /// The fencing token under which this node hosted the worker.
     pub fence: Fence,
     /// The time since the worker's link was lost.
     pub lost_for: Duration,

@@ -75,7 +75,7 @@ pub enum LinkEnd {
 pub struct ProxyCall {
     /// The call's ID.
     pub id: CallId,
-    /// The generation of the worker boot that the call is addressed to.
+    /// The generation of the worker process that the call is addressed to.
     pub generation: Generation,
     /// The time at which the caller stops waiting.
     pub deadline: Instant,
@@ -98,7 +98,7 @@ pub enum ControlEvent {
         worker: NodeId,
         /// The worker's current status.
         status: NodeStatus,
-        /// The fence under which this node hosts the worker, or `None` if it does not.
+        /// The fencing token under which this node hosts the worker, or `None` if it does not host it.
         hosted: Option<Fence>,
     },
     /// A worker has new labels.
@@ -129,7 +129,7 @@ pub enum ControlEvent {
     },
     /// This node no longer follows the worker's events. Drop the event handler states of its tasks.
     Forgotten(NodeId),
-    /// This many duplicate events were detected by their sequence numbers and dropped.
+    /// The number of duplicate events that were detected by their sequence numbers and dropped.
     Redelivered(u64),
     /// Ask the worker's current owner to offer the worker to this node.
     Want {
@@ -187,8 +187,8 @@ impl HandledClasses {
     }
 }
 
-/// The maximum numbers of queued exit statuses and traced batches. The queues are bounded because an I/O
-/// driver written for an older version never polls them.
+/// The maximum number of queued exit statuses. This queue and the queue of traced batches are bounded because
+/// an I/O driver written for an older version never polls them.
 const EXIT_STATUSES_MAX: usize = 1_024;
 const TRACED_BATCHES_MAX: usize = 1_024;
 

@@ -25,8 +25,8 @@ pub(super) struct HandoverSender {
 }
 
 impl HandoverSender {
-    /// Records an early request for the worker. This node may learn of the new placement later than the
-    /// requester, or the rate limit may delay the handover.
+    /// Records a request for the worker that arrives before the handover has begun. This happens if the
+    /// requester learns of the new placement first, or if the rate limit delays the handover.
     pub(super) fn record_request(&mut self, now: Instant, by: &NodeId) {
         self.wanted_by = Some((by.clone(), now));
     }

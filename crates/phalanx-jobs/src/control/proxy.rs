@@ -32,7 +32,7 @@ use crate::wire::{ClassId, Frame, Message, Report, TRACES_SINCE};
 pub struct WorkerLink {
     /// The link's number.
     pub link: LinkNumber,
-    /// The worker's boot.
+    /// The worker's name and generation.
     pub boot: Boot,
     /// The role of the node at the other end.
     pub role: Role,
@@ -68,7 +68,7 @@ pub struct Proxy {
     pub(super) refused_for: Option<NodeId>,
     /// The acting owner that the worker cannot reach, while this node claims the worker in its place.
     pub(super) failover_for: Option<NodeId>,
-    /// When this node claims its own worker, which has no known owner.
+    /// When this node will claim its own worker. Set while that worker has no known owner.
     pub(super) claim_own_at: Option<Instant>,
     /// The time until which outcomes of earlier calls may still arrive on this link, after the worker has
     /// moved to another owner.
@@ -82,7 +82,7 @@ pub struct Proxy {
     pub(super) status: NodeStatus,
     /// The worker's most recently reported details.
     pub(super) reported: WorkerReport,
-    /// The status and fence in the last [`ControlEvent::Status`].
+    /// The status and fencing token in the last [`ControlEvent::Status`].
     last_emitted_status: Option<(NodeStatus, Option<Fence>)>,
     /// Whether the worker has been sent the standbys to dial if it loses its owner.
     pub(super) knows_standbys: bool,
@@ -120,7 +120,7 @@ impl Proxy {
         self.role == Role::Control
     }
 
-    /// Returns the current fence if this node holds it.
+    /// Returns the worker's current fencing token if this node holds it.
     pub(super) fn fence(&self) -> Option<Fence> {
         self.claim.fence()
     }
@@ -172,7 +172,8 @@ impl Proxy {
         (self.refused_for, self.failover_for) = (None, None);
         self.apply_placement(now, owners, fx);
         if !matches!(self.claim, Claim::Attaching { .. }) {
-            // The worker reports its surviving tasks to another control node, not to this one.
+            // This node is not claiming the worker, so it will not get the list of tasks that survived a
+            // restart. Report the old tasks as lost now.
             self.boots.report_lost_tasks(now, fx);
         }
     }
@@ -250,8 +251,8 @@ impl Proxy {
             Admitted::Stale(_) => return Ok(()),
         };
         match message {
-            // Accepted even after the claim was abandoned, because the worker grants a refused claim when its
-            // owner goes away. Placement then decides whether to keep the worker.
+            // Accept this even if the claim was abandoned, because the worker grants a previously refused
+            // claim when its owner goes away. Placement then decides whether to keep the worker.
             Message::Attached(attached) if self.fence().is_none() => {
                 return self.handle_attached(now, attached, owners, fx);
             }
@@ -332,7 +333,7 @@ impl Proxy {
     /// Returns whether the proxy can be dropped because its link is lost and it only ever redirected the
     /// worker. A proxy that has seen an offer is kept, because duplicates of the offer may still arrive.
     pub(crate) fn is_disposable(&self) -> bool {
-        // Without a fence, no events of the current boot were followed here.
+        // If this node never held a fence, it has tracked no events of the worker's current boot.
         self.is_lost()
             && self.last_fence == Fence::default()
             && !self.boots.are_closing()

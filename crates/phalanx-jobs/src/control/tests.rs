@@ -252,7 +252,8 @@ fn interrupted_sessions_leave_bounded_number_of_tasks() {
     }
 }
 
-/// Sends 1 MiB events for many tasks, over several boots, to handlers that never return.
+/// A worker sends 1 MiB events for many tasks, over several restarts, to handlers that never return. The
+/// total size of the dispatched events must stay within `EVENTS_BYTES_MAX`.
 #[test]
 fn dispatched_bytes_are_bounded_across_boots() {
     let (mut dispatched, mut fx, megabyte) =

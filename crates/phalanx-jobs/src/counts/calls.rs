@@ -8,8 +8,8 @@ use super::{ByClass, ControlCounts};
 use crate::outcome::Outcome;
 use crate::wire::Verb;
 
-/// The metric labels of the call kinds, in the order of [`Verb`]. Only the first two have a class. The others
-/// address a task.
+/// The metric labels of the call kinds, in the order of [`Verb`]. Only requests and starts have a job class.
+/// The other kinds address an existing task.
 const KINDS: [&str; 6] = ["request", "start", "command", "output", "stop", "kill"];
 
 /// The call metrics of one shard, by kind and class.
@@ -25,7 +25,8 @@ pub(crate) struct CallTimer {
 }
 
 impl Default for CallTally {
-    /// Creates the classless counters up front, so that monitoring sees the first call as an increase.
+    /// Creates the counters of call kinds without a job class up front, so that monitoring sees the first
+    /// call as an increase.
     fn default() -> Self {
         let mut kinds: [ByClass<CallCounts>; KINDS.len()] = Default::default();
         for kind in &mut kinds[2..] {

@@ -1,5 +1,5 @@
-//! The metric updates for one request in a single step, so that `benches/cores` can compare their cost with
-//! that of the request.
+//! Performs all metric updates for one request in a single step, so that `benches/cores` can compare their
+//! cost with that of the request.
 
 use std::borrow::Cow;
 use std::time::Instant;

@@ -64,7 +64,8 @@ impl HandoverCounts {
 #[non_exhaustive]
 pub struct ControlCounts {
     /// The calls to workers hosted here, by kind (`request`, `start`, `command`, `output`, `stop`, `kill`)
-    /// and class. Only the first two kinds have a class. Classes beyond the first 64 are counted as `other`.
+    /// and class. Only `request` and `start` have a class. Classes beyond the first 64 are counted as
+    /// `other`.
     pub calls: BTreeMap<(&'static str, String), CallCounts>,
     /// The number of calls in flight to workers hosted here.
     pub calls_in_flight: u64,

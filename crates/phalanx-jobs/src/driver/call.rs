@@ -181,8 +181,8 @@ fn forward(worker: &NodeId, call: ProxyCall) -> Forward {
 }
 
 impl ControlService {
-    /// Makes a call, continuing with the retry state in `attempts`. `bound` restricts the call to one boot of
-    /// the worker, as for a command to a task. Dropping the future cancels the call.
+    /// Makes a call, continuing with the retry state in `attempts`. `bound` restricts the call to the worker
+    /// process with that generation, as for a command to a task. Dropping the future cancels the call.
     pub(super) async fn call_in(
         &self,
         worker: &NodeId,
@@ -245,7 +245,7 @@ impl ControlService {
     /// Returns the result of a call to a worker that an operator has declared dead.
     fn fail_forgotten(&self, id: CallId, verb: &Verb, attempts: &mut Attempts) -> CallResult {
         let outcome = match verb {
-            // Respond as a later boot of the worker would for an unknown task.
+            // Respond as a restarted worker would for an unknown task.
             Verb::Output { .. } => Outcome::NotExecuted(Reason::NoSuchTask),
             _ if attempts.is_in_doubt() => Outcome::Unknown(Reason::NotFound),
             _ => Outcome::NotExecuted(Reason::NotFound),
@@ -262,8 +262,8 @@ impl ControlService {
         }
     }
 
-    /// Records whether the `tried` control node is alive after the worker was not found. Returns whether an
-    /// operator has declared the worker dead since `last_seen`.
+    /// Records whether the `tried` control node is alive, after an attempt did not find the worker. Returns
+    /// whether an operator has declared the worker dead since `last_seen`.
     fn record_absence(
         &self,
         worker: &NodeId,

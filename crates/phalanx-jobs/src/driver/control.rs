@@ -38,7 +38,7 @@ const ROSTER_SETTLE_TIME: Duration = Duration::from_secs(3);
 
 /// The settings and dependencies of a [`ControlService`].
 pub struct ControlConfig {
-    /// This node's boot, which is the caller part of every call ID that it creates.
+    /// This node's name and generation, which identify the caller in every call ID that it creates.
     pub boot: Boot,
     /// Session timing and limits.
     pub config: Config,
@@ -233,9 +233,9 @@ impl ControlService {
         forgotten
     }
 
-    /// Returns how many times this node has asked another control node whether it hosts a worker. While
-    /// placement or the [`Directory`] is correct, there is one lookup per worker that was not called
-    /// recently.
+    /// Returns how many times this node has asked another control node whether it hosts a worker. As long as
+    /// placement or the [`Directory`] names the right host, a call needs one lookup, and none if its worker
+    /// was called recently.
     #[must_use]
     pub fn locations_asked(&self) -> u64 {
         self.0.location_lookups.load(Ordering::Relaxed)
@@ -296,7 +296,7 @@ impl ControlService {
         now().saturating_duration_since(since) < ROSTER_SETTLE_TIME
     }
 
-    /// Returns a call ID that is unique within this boot.
+    /// Returns a call ID that is unique within this node's process.
     pub(super) fn new_id(&self) -> CallId {
         CallId { caller: self.0.boot.clone(), sequence: self.0.sequence.fetch_add(1, Ordering::Relaxed) }
     }

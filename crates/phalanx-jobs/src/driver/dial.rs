@@ -79,8 +79,8 @@ impl OwnerSearch {
         match event {
             WorkerEvent::Owned { owner, standbys, .. } => {
                 tracing::info!(%worker, owner = %owner.node, "attached");
-                // A control node that hosts the worker in place of an unreachable owner lists that owner
-                // first.
+                // Look up the owner by name. It need not be first, because a control node that hosts the
+                // worker in place of an unreachable one lists the unreachable one first.
                 let named = standbys.iter().find(|standby| standby.node == owner.node);
                 named.into_iter().for_each(|owner| self.dial.keep_owner(owner));
                 self.finder.handle_owned(standbys);

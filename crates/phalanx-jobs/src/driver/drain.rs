@@ -67,7 +67,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 impl ControlService {
     /// Starts handing over all workers, and releases those that remain at the deadline. Use this on a node
-    /// whose [`Owners`](crate::Owners) report that it is leaving, which is when counting starts.
+    /// whose [`Owners`](crate::Owners) report that it is leaving. The progress counts start from that report.
     ///
     /// The drain runs until it finishes or the service stops, even if the [`Drain`] is dropped. Concurrent
     /// drains count the same workers, and the earliest deadline applies.

@@ -43,8 +43,8 @@ impl<C: JobClass> EncodedTask<C> {
 }
 
 impl WorkerHandle {
-    /// Starts a task in the given boot of the worker only. The task starts at most once, and dropping the
-    /// future does not stop it.
+    /// Starts a task, only if the worker's current process has the generation `boot`. The task starts at most
+    /// once, and dropping the future does not stop it.
     ///
     /// The handle identifies the task even if the result is an error. After [`CallError::Unknown`], a caller
     /// can use it to query or stop the task.

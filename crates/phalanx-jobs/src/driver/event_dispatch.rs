@@ -42,8 +42,8 @@ pub(super) struct HandlerStates {
     tracer: Option<Arc<dyn Tracer>>,
 }
 
-/// The latest batch dispatched for each task. The state from any earlier batch belongs to a forgotten
-/// incarnation of the worker's proxy and is stale.
+/// The latest batch dispatched for each task. A state returned by an earlier batch is stale, because it
+/// belongs to a proxy that has since been dropped.
 #[derive(Debug, Default)]
 struct LatestBatches {
     batches: BTreeMap<(NodeId, TaskId), (Generation, u64)>,
@@ -67,8 +67,8 @@ impl LatestBatches {
         is_last
     }
 
-    /// Forgets a worker's batches, except for tasks that are still followed, such as those of an earlier boot
-    /// that have not ended yet.
+    /// Forgets a worker's batches, except those of tasks that are still tracked, such as tasks from before a
+    /// worker restart whose end has not been handled yet.
     fn forget(&mut self, worker: &NodeId, follows: impl Fn(Generation, &TaskId) -> bool) {
         self.batches.retain(|(node, task), (generation, _)| node != worker || follows(*generation, task));
     }
@@ -168,8 +168,8 @@ impl HandlerStates {
         }
     }
 
-    /// Adds the states of `tasks` to a handover offer as far as they fit. The handler of a state that does
-    /// not fit restarts without it at the next owner.
+    /// Adds the states of `tasks` to a handover offer as far as they fit. If a state does not fit, its
+    /// handler restarts without it at the next owner.
     pub(super) fn add(&self, offer: &mut Offer, tasks: &[TaskId]) {
         let mut remaining = remaining_state_bytes(offer);
         for task in tasks {

@@ -1,5 +1,5 @@
-//! A bounded cache of the exit statuses that workers recently reported. This node's events report task ends
-//! without their text.
+//! A bounded cache of the exit statuses that workers recently reported. It is needed because this node's
+//! events report a task's end without the exit status text.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Mutex, PoisonError};

@@ -6,7 +6,8 @@ use std::time::Instant;
 use phalanx_base::NodeId;
 use tokio::sync::watch;
 
-/// The number of forgotten workers to remember. A waiting call checks the list at least every two seconds.
+/// The number of workers declared dead to remember. An entry is needed only briefly, because a waiting call
+/// checks the list at least every two seconds.
 const FORGOTTEN_MAX: usize = 1_024;
 
 /// The workers that operators have declared dead, with the times, oldest first.

@@ -212,8 +212,9 @@ async fn run(
     })
 }
 
-/// Queries a task's end. The first round uses half of the deadline, which leaves the other half for waiting
-/// on a disconnected worker. Otherwise the client would start a new query and the retry state would be lost.
+/// Waits for a task's end on behalf of a client. The first wait uses only half of the deadline, which leaves
+/// the other half for waiting on a disconnected worker. Otherwise the client would time out and send a new
+/// query, and the retry state would be lost.
 async fn query_task_end(
     service: &ControlService,
     worker: &NodeId,
@@ -237,9 +238,9 @@ async fn query_task_end(
     }
 }
 
-/// Encodes an outcome for the client. A worker's largest reply exceeds the frame limit once the gateway's
-/// fields are added. Such a reply becomes an error, because an oversized frame would close the stream and
-/// fail all other calls.
+/// Encodes an outcome for the client. A reply near the maximum size exceeds the frame limit once the
+/// gateway's fields are added. Such a reply becomes an error, because an oversized frame would close the
+/// stream and fail all other calls.
 fn outcome_frame(outcome: GatewayOutcome) -> Frame {
     let frame = outcome.to_frame();
     if rule(frame.kind).is_some_and(|rule| frame.body.len() <= rule.bytes_max) {

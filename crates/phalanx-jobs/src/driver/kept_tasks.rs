@@ -1,4 +1,5 @@
-//! Collects from a starting worker's handlers the tasks that survived from its earlier boots.
+//! Collects the kept tasks from a starting worker's handlers. A kept task is one that survived a restart of
+//! the worker's process.
 
 use std::time::Duration;
 
@@ -16,8 +17,8 @@ pub const KEPT_TIMEOUT: Duration = Duration::from_secs(10);
 /// others' timeouts.
 const MARGIN: Duration = Duration::from_secs(1);
 
-/// Returns the kept tasks of all handlers. A handler that times out keeps no tasks. If one blocks its thread,
-/// no handler keeps any.
+/// Returns the kept tasks of all handlers. The tasks of a handler that times out are lost. If a handler
+/// blocks its thread, the tasks of all handlers are lost.
 pub(super) async fn collect_kept_tasks(jobs: &JobHandlers, spawn: &dyn Spawn) -> Vec<AnyKept> {
     let (sender, receiver) = async_channel::bounded(1);
     let requests: Vec<_> = jobs

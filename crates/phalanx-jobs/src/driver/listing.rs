@@ -23,11 +23,11 @@ const CONCURRENT_QUERIES_MAX: usize = 32;
 pub struct NodeSummary {
     /// The worker's name. Control nodes are listed as workers too.
     pub node: NodeId,
-    /// The generation of the worker's current boot.
+    /// The generation of the worker's current process, which increases with each restart.
     pub generation: Generation,
     /// The control node that hosts the worker's proxy.
     pub owner: NodeId,
-    /// The fence under which the owner hosts the worker.
+    /// The fencing token under which the owner hosts the worker.
     pub fence: Fence,
     /// The worker's status.
     pub status: NodeStatus,
@@ -62,8 +62,8 @@ pub struct Tasks {
 
 impl ControlService {
     /// Lists the workers hosted by all control nodes. The nodes are queried concurrently and page by page, so
-    /// a worker that moves meanwhile may be missing. If two nodes claim a worker, the newer boot and then the
-    /// higher fence wins.
+    /// a worker that moves meanwhile may be missing. If two nodes list the same worker, the entry with the
+    /// higher generation wins, and the higher fencing token breaks a tie.
     pub async fn nodes(&self) -> Nodes {
         let requests = self.owners().controls().into_iter().map(|control| async move {
             let hosted = self.hosted_by(&control).await;

@@ -35,9 +35,10 @@ impl ControlService {
         located.unwrap_or(Err(Reason::DeadlineExceeded))
     }
 
-    /// Returns the control node that hosts a worker, and the worker's generation. Queries the node in the
-    /// directory first, unless it was `tried` and failed, then the acting owner, and then all others, because
-    /// the worker may be moving or may have failed over to a standby.
+    /// Returns the control node that hosts a worker, and the worker's generation. Queries the node named in
+    /// the directory first, unless that is the `tried` node, which has already failed. Next queries the
+    /// acting owner. Finally queries all other control nodes, because the worker may be moving or may have
+    /// failed over to a standby.
     pub(super) async fn locate(
         &self,
         worker: &NodeId,
@@ -67,14 +68,15 @@ impl ControlService {
         self.locate_anywhere(worker, &owners.controls(), responses).await
     }
 
-    /// Queries all control nodes that are not in `queried`, whose last entry is the acting owner.
+    /// Queries all control nodes that are not in `queried`. The last entry of `queried` must be the acting
+    /// owner.
     async fn locate_anywhere(
         &self,
         worker: &NodeId,
         controls: &[NodeId],
         queried: Vec<(Option<Hosting>, NodeId)>,
     ) -> Result<(NodeId, Generation), Reason> {
-        // If the acting owner has lost the worker, unreachable nodes do not matter.
+        // If the acting owner has lost the worker, report that even if other nodes are unreachable.
         let lost = queried.last().is_some_and(|(response, _)| *response == Some(Hosting::NotConnected));
         let others = controls
             .iter()
@@ -91,7 +93,8 @@ impl ControlService {
             Some((Some(Hosting::Between), _)) => return Err(Reason::NotHosted),
             _ => {}
         }
-        // An unreachable node might host the worker. Report the acting owner in preference to others.
+        // An unreachable node might host the worker. If several are unreachable, prefer the acting owner in
+        // the error.
         if let Some((_, unreachable)) =
             responses.iter().rev().find(|(response, _)| response.is_none() && !lost)
         {

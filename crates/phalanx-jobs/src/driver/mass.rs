@@ -25,7 +25,8 @@ pub(super) async fn follow(
                 tracing::warn!(
                     lost,
                     known,
-                    "most workers are lost at one time: nothing is replaced until most are back or forgotten"
+                    "most workers were lost at once; their tasks are not replaced until most of them \
+                     reconnect or are forgotten"
                 );
                 WorkerChange::MassFailure { lost, known }
             }

@@ -73,6 +73,7 @@ fn now() -> Instant {
 /// The capacity of an I/O driver's inbox: about as many messages as it handles in a few milliseconds.
 const INBOX_MAX: usize = 1_024;
 
-/// The number of messages that an I/O driver takes from one source before serving the others. This many small
-/// messages fit in a packet or two, and the peer processes them while the next burst is collected.
+/// The number of messages that an I/O driver takes from one source before serving the others. A burst of this
+/// many small messages fits in a packet or two, and the peer can process it while the next burst is
+/// collected.
 const BURST_MAX: usize = 32;

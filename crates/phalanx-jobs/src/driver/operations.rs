@@ -297,7 +297,7 @@ impl WorkerHandle {
     #[doc(hidden)]
     pub async fn drain_as(&self, kind: DrainKind) -> Result<Option<NodeStatus>, OperationError> {
         let before = self.labels().await?;
-        // The provisioner cancels its own drains, so it must not relabel an operator's.
+        // The provisioner cancels its own drains, so it must not relabel an operator's drain as its own.
         if kind != DrainKind::ScaleDown || DrainKind::of(&before).is_none() {
             let mut labels = before.clone();
             if !kind.mark(&mut labels) {

@@ -40,8 +40,9 @@ pub(super) fn encoded_bytes(value: &impl Serialize) -> usize {
     postcard::serialize_with_flavor(value, Size::default()).unwrap_or_default()
 }
 
-/// Merges the shards' pages into one, and returns whether more workers follow. The result ends at the
-/// earliest last name of any incomplete page, or at the page size limit.
+/// Merges the shards' pages into one, and returns whether more workers follow. So that no worker is skipped,
+/// the result ends no later than the last name of any shard's page that has more. It is also cut at the page
+/// size limit.
 pub(super) fn join_pages(pages: Vec<ShardPage>) -> (Vec<HostedWorker>, bool) {
     let known_to =
         |page: &ShardPage| page.workers.last().filter(|_| page.more).map(|last| last.worker.clone());

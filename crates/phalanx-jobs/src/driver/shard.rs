@@ -172,8 +172,8 @@ impl Shard {
                 self.read_at = now();
                 self.core.handle_frame(self.read_at, link, lane, &frame);
             }
-            // Only close the link here. Its holder then reports why it ended, which distinguishes a worker
-            // that left from one that was lost.
+            // Only close the link here. The link's holder then reports why it ended, which distinguishes a
+            // worker that left from one that was lost.
             StreamEvent::Lost(link) => {
                 if let Some(carrier) = self.streams.carrier(link) {
                     carrier.close("a stream was lost");
@@ -295,8 +295,8 @@ impl Shard {
         }
     }
 
-    /// Passes the link's acknowledgement count to the core when a heartbeat is sent, so that it knows whether
-    /// earlier ones arrived.
+    /// Passes the link's acknowledgement count to the core when a heartbeat is sent, so that the core knows
+    /// whether earlier heartbeats arrived.
     fn report_acknowledgements(&mut self, link: LinkNumber) {
         if let Some(count) = self.streams.carrier(link).and_then(|carrier| carrier.acknowledged()) {
             self.core.handle_acknowledged(now(), link, count);
@@ -356,7 +356,8 @@ impl Shard {
 
 // Direct access to a hosted worker's link, for transfers that bypass its proxy.
 
-/// The link to a hosted worker, with the fence and generation that a transfer's opening frame must carry.
+/// The link to a hosted worker, with the fencing token and generation that a transfer's opening frame must
+/// carry.
 pub(super) struct HostedLink {
     pub(super) carrier: Arc<dyn Carrier>,
     pub(super) fence: Fence,

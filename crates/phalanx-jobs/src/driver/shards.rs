@@ -99,8 +99,8 @@ impl LocalShards {
         self.query(worker, |reply| shard::Input::Serving(worker.clone(), reply)).await.flatten()
     }
 
-    /// Returns one page of workers merged from all shards, and whether more follow. The page ends at the last
-    /// name of the first shard that has more.
+    /// Returns one page of workers merged from all shards, and whether more follow. If some shards have more
+    /// workers, the page ends at the earliest last name among their pages.
     pub(super) async fn page(&self, after: Option<NodeId>) -> (Vec<HostedWorker>, bool) {
         let requests = join_all(self.shards().map(|shard| {
             let after = after.clone();

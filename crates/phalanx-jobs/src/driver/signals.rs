@@ -9,8 +9,8 @@ use crate::tasks::COMMANDS_MAX;
 /// changes.
 const SIGNALS_MAX: usize = COMMANDS_MAX + 8;
 
-/// The signal queue of one task. The last slot is reserved for the stop request, because expired commands
-/// also stay queued until the task takes them.
+/// The signal queue of one task. The last slot is reserved for the stop request, because the queue can
+/// otherwise fill up with expired commands that the task has not taken yet.
 pub(super) struct Signals(Sender<ToTask>);
 
 impl Signals {

@@ -130,7 +130,8 @@ impl ControlService {
     }
 
     fn route(&self, worker: &NodeId, generation: Generation, task: &TaskId, direction: Direction) -> Route {
-        // The ID is unique within this boot, which is enough for the worker to distinguish transfers.
+        // The ID is unique within this node's process, which is enough for the worker to distinguish
+        // transfers.
         let transfer = TransferId(self.new_id().sequence);
         Route { worker: worker.clone(), generation, task: task.clone(), transfer, direction }
     }

@@ -33,7 +33,7 @@ pub(super) const ROUND_BACKOFF: Duration = Duration::from_millis(100);
 /// The outcome of a call that was not executed because the worker has restarted.
 const OTHER_BOOT: Outcome = Outcome::NotExecuted(Reason::OtherGeneration);
 
-/// The outcome from a restarted worker that has not kept the task.
+/// The outcome of a call to a task that did not survive its worker's restart.
 const NOT_KEPT: Outcome = Outcome::NotExecuted(Reason::NoSuchTask);
 
 /// A handle to a task on a worker. Cheap to clone. Dropping it does not affect the task.
@@ -65,7 +65,7 @@ impl<C> Clone for TaskHandle<C> {
 
 /// The state shared by a task handle and its clones.
 struct Shared {
-    /// The generation of the worker boot that runs the task. It increases if the task survives a worker
+    /// The generation of the worker process that runs the task. It increases if the task survives a worker
     /// restart.
     generation: Generation,
     /// The command stream in which sent commands are numbered.
@@ -125,8 +125,8 @@ impl<C: JobClass> TaskHandle<C> {
         let mut attempts = Attempts::new(now(), &self.options, true);
         let boot = Some(self.generation());
         let (result, alone) = self.send_command(boot, body.clone(), &mut attempts).await;
-        // Retry on a new boot only if no other command was in flight, because an earlier one must not arrive
-        // after this one.
+        // Retry on the restarted worker only if no other command was in flight, because an earlier command
+        // must not arrive after this one.
         if !alone || result.outcome != OTHER_BOOT {
             return result.outcome.typed();
         }
@@ -135,8 +135,8 @@ impl<C: JobClass> TaskHandle<C> {
         self.merge_retry(result, again).typed()
     }
 
-    /// Sends a command to the given boot of the worker, or to the current one if `boot` is `None`. Also
-    /// returns whether it was the only command in flight when its outcome arrived.
+    /// Sends a command to the worker process with the generation `boot`, or to the current one if `boot` is
+    /// `None`. Also returns whether it was the only command in flight when its outcome arrived.
     async fn send_command(
         &self,
         boot: Option<Generation>,
@@ -162,13 +162,13 @@ impl<C: JobClass> TaskHandle<C> {
         (result, alone)
     }
 
-    /// Chooses the outcome of a call that was refused because the worker had restarted and was then retried
-    /// on the current boot.
+    /// Chooses the outcome of a call that was retried because the worker had restarted. Returns the retry's
+    /// outcome, or the original refusal if the task did not survive the restart.
     fn merge_retry(&self, first: CallResult, again: CallResult) -> Outcome {
         if again.outcome == NOT_KEPT {
             return first.outcome;
         }
-        // A call that the worker did not accept gives no evidence that this boot has the task.
+        // A call that the worker did not accept gives no evidence that the new process has the task.
         if !matches!(again.outcome, Outcome::NotExecuted(_) | Outcome::Unknown(_)) {
             self.update_generation(again.generation);
         }
@@ -206,7 +206,7 @@ impl<C: JobClass> TaskHandle<C> {
         self.shared().generation
     }
 
-    /// Records that the task runs in the given boot of its worker.
+    /// Records that the task runs in the worker process with the generation `boot`.
     fn update_generation(&self, boot: Option<Generation>) {
         let mut shared = self.shared();
         shared.generation = boot.map_or(shared.generation, |boot| shared.generation.max(boot));
@@ -215,17 +215,17 @@ impl<C: JobClass> TaskHandle<C> {
     /// Waits for the task to end, without a time limit and across lost links and handovers. Cancellation
     /// safe: any caller can query again while the worker keeps the result.
     ///
-    /// A worker whose link is lost has the retry timeout, [`CallOptions::patience`], to reconnect, counted
-    /// from when its control node notices. The default of 8 s is enough for most links to recover and for
-    /// most process supervisors to restart a killed worker. A worker that returns either continues the task
-    /// or reports it as [`Lost`](TaskError::Lost). If it does not return, the result is
-    /// [`TaskError::Unknown`] with [`Reason::NotConnected`]. The task may still be running, so query again
-    /// later instead of starting another. Set the retry timeout to zero to fail as soon as the control node
-    /// notices.
+    /// If the worker's link is lost, this waits up to the retry timeout, [`CallOptions::patience`], for the
+    /// worker to reconnect. The timeout starts when the control node notices the loss. The default of 8 s is
+    /// enough for most links to recover and for most process supervisors to restart a killed worker. A worker
+    /// that returns either continues the task or reports it as [`Lost`](TaskError::Lost). If it does not
+    /// return, the result is [`TaskError::Unknown`] with [`Reason::NotConnected`]. The task may still be
+    /// running, so query again later instead of starting another. Set the retry timeout to zero to fail as
+    /// soon as the control node notices.
     ///
-    /// If the control node is down, the wait is four times as long. If an operator declares the worker dead
-    /// (`Control::forget`), its tasks are `Lost` immediately. If the worker is already disconnected when the
-    /// query starts, the result is `Unknown` immediately.
+    /// If the worker's control node is down, the wait is four times the retry timeout. If an operator
+    /// declares the worker dead (`Control::forget`), its tasks are `Lost` immediately. If the worker is
+    /// already disconnected when the query starts, the result is `Unknown` immediately.
     ///
     /// # Errors
     /// Returns a [`TaskError`] if the task ended without an output, or `Unknown` if its worker cannot be
@@ -242,7 +242,7 @@ impl<C: JobClass> TaskHandle<C> {
                     self.update_generation(called.generation);
                     return codec::decode_end(&body).map_err(TaskError::Aborted)?.typed();
                 }
-                // The task is still running in that boot.
+                // The task is still running in the worker process that answered.
                 Outcome::Aborted(Reason::DeadlineExceeded) => {
                     self.update_generation(called.generation);
                     boot = called.generation;
@@ -250,13 +250,14 @@ impl<C: JobClass> TaskHandle<C> {
                 Outcome::Unknown(Reason::DeadlineExceeded)
                 | Outcome::NotExecuted(Reason::DeadlineExceeded) => {}
                 Outcome::NotExecuted(Reason::OtherGeneration) | Outcome::Unknown(Reason::OtherGeneration) => {
-                    // The current boot may have kept the task. If that boot has ended too, try the next one.
+                    // The task may have survived the restart, so ask the worker's current process. If that
+                    // has exited too, try the next one.
                     if boot.take().is_none() {
                         sleep(ROUND_BACKOFF).await;
                     }
                     attempts = attempts.restart(now());
                 }
-                // A later boot does not know the task, so it was not kept.
+                // The restarted worker does not know the task, so it did not survive.
                 Outcome::NotExecuted(Reason::NoSuchTask) | Outcome::Unknown(Reason::NoSuchTask)
                     if called.generation != Some(self.generation()) =>
                 {
@@ -339,8 +340,8 @@ impl<C: JobClass> TaskHandle<C> {
         self.entry_point.fetch(&self.worker, generation, &self.task, &self.options, note.into()).await
     }
 
-    /// Makes a call about the task to the worker boot that ran it, and retries on the current boot if the
-    /// worker has restarted.
+    /// Makes a call about the task to the worker process that ran it, and retries on the current process if
+    /// the worker has restarted.
     async fn call(&self, verb: Verb) -> Outcome {
         let mut attempts = Attempts::new(now(), &self.options, true);
         let boot = Some(self.generation());

@@ -66,8 +66,8 @@ async fn receive_pieces(stream: &mut Stream, pieces: Sender<IncomingItem>) -> Op
         }
         let (seen, wait) = async_channel::bounded(1);
         let is_queued = pieces.send(IncomingItem::End(receipt.clone(), seen)).await.is_ok();
-        // A task that ends leaves unread pieces in the channel, and they are dropped only when both ends are.
-        // Drop this end so that the wait below can finish.
+        // A task that has ended leaves unread chunks in the channel, and they are dropped only when both ends
+        // of the channel are. Drop this end so that the wait below can finish.
         drop(pieces);
         let ended = is_queued && wait.recv().await.is_ok();
         return Some(if ended { TransferReply::Received(receipt) } else { TransferReply::Abandoned });

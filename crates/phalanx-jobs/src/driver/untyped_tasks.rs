@@ -29,7 +29,7 @@ impl JobClass for Any {
 }
 
 impl WorkerHandle {
-    /// Starts a task of any class, only if the worker's current boot has the given `generation`. The task
+    /// Starts a task of any class, only if the worker's current process has the given `generation`. The task
     /// starts at most once. Dropping the future does not stop a task that has started.
     ///
     /// # Errors
@@ -55,7 +55,7 @@ impl WorkerHandle {
     ///
     /// # Errors
     ///
-    /// Returns [`TaskError::Lost`] if the task was lost with the worker boot that ran it, and
+    /// Returns [`TaskError::Lost`] if the task was lost with the worker process that ran it, and
     /// [`TaskError::Unknown`] if the worker cannot be reached.
     pub async fn task_ended(&self, task: &TaskId, generation: Generation) -> Result<(), TaskError<Nothing>> {
         self.task_outcome(task, generation).await.map(drop)

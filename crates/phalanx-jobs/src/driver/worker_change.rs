@@ -14,7 +14,8 @@ pub enum WorkerChange {
         worker: NodeId,
         /// The worker's new status. `NotConnected` if its link is lost.
         status: NodeStatus,
-        /// The fence under which this node hosts the worker's proxy, or `None` if it does not host it.
+        /// The fencing token under which this node hosts the worker's proxy, or `None` if it does not host
+        /// it.
         hosted: Option<Fence>,
     },
     /// A worker's labels changed.
@@ -54,9 +55,10 @@ pub enum WorkerChange {
         /// The number of duplicate events.
         count: u64,
     },
-    /// More than half of the workers that this node hosts (at least four hosted) were lost within 30 seconds
-    /// without a graceful shutdown. A network failure is then more likely than a failure of the workers.
-    /// Reported once; the condition lasts until [`WorkerChange::MassFailureEnded`].
+    /// More than half of the workers that this node hosts were lost within 30 seconds without a graceful
+    /// shutdown. A network failure is then more likely than a failure of the workers. Reported once, and only
+    /// if the node hosted at least four workers. The condition lasts until
+    /// [`WorkerChange::MassFailureEnded`].
     MassFailure {
         /// The number of workers that were lost.
         lost: usize,

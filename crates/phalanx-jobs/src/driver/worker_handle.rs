@@ -107,19 +107,19 @@ impl WorkerHandle {
 
     /// Marks a task started through this handle as the given attempt of a job instance.
     ///
-    /// The worker uses the attempt number for fencing. An attempt that is not later than every attempt of the
-    /// instance seen in the worker's current boot is refused with [`Reason::Superseded`] before anything
-    /// runs. A later attempt is accepted at once. If an earlier one is still running there, it is asked to
-    /// stop within [`SUPERSEDED_GRACE`](crate::SUPERSEDED_GRACE), and the new one stays
-    /// [`Starting`](crate::TaskState::Starting) until it has ended.
+    /// The worker uses the attempt number for fencing. It accepts an attempt at once if the number is higher
+    /// than any that it has seen for the instance since it last restarted. Otherwise it refuses the attempt
+    /// with [`Reason::Superseded`] before anything runs. If an earlier attempt is still running on the
+    /// worker, it is asked to stop within [`SUPERSEDED_GRACE`](crate::SUPERSEDED_GRACE), and the new one
+    /// stays [`Starting`](crate::TaskState::Starting) until the earlier one has ended.
     #[must_use]
     pub fn for_instance(mut self, instance: Instance) -> Self {
         self.instance = Some(instance);
         self
     }
 
-    /// Gives a task started through this handle the input that the worker has pinned under the number `held`.
-    /// A pin can be used by only one task. See [`Shelf`](crate::Shelf).
+    /// Gives a task started through this handle the input that the worker has pinned under the ID `held`.
+    /// Each pinned input can be used by only one task. See [`Shelf`](crate::Shelf).
     #[must_use]
     pub fn beside(mut self, held: u128) -> Self {
         self.pin = Some(held);

@@ -9,6 +9,6 @@ pub struct WorkerInfo {
     pub worker: NodeId,
     /// The worker's current status.
     pub status: NodeStatus,
-    /// The fence under which this node hosts the worker's proxy, or `None` if it does not host it.
+    /// The fencing token under which this node hosts the worker's proxy, or `None` if it does not host it.
     pub hosted: Option<Fence>,
 }

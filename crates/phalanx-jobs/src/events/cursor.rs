@@ -21,8 +21,9 @@ pub enum Received {
 }
 
 impl Cursor {
-    /// Rewinds the cursor after the session is lost, so that queued entries, which are dropped, are accepted
-    /// again. Entries up to `in_hand`, which the handler is currently processing, still count as received.
+    /// Rewinds the cursor after the session is lost, so that the queued entries, now dropped, are accepted
+    /// when the worker resends them. Entries up to `in_hand`, which the handler is currently processing,
+    /// still count as received.
     pub fn lose(&mut self, in_hand: Option<u64>) {
         self.received = self.handled.max(in_hand.unwrap_or(0));
     }

@@ -47,8 +47,8 @@ pub struct Log {
     /// acknowledgements.
     highest_sent: u64,
     pub(super) acked: u64,
-    /// The entries sent in this session and not yet acknowledged. An entry counts even if it has since been
-    /// evicted, because the receiver may still hold it.
+    /// The entries sent in this session and not yet acknowledged. An entry stays here even if it has since
+    /// been evicted, because the receiver may still hold it.
     pub(super) in_flight: VecDeque<InFlight>,
     pub(super) checkpoint: Option<Bytes>,
     /// Whether the task has ended, so that no more entries follow.

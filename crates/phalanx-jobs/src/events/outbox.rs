@@ -42,7 +42,7 @@ pub struct Outbox {
     /// The task whose entry was sent last. Round-robin sending continues after it, so that one busy task
     /// cannot starve the others.
     last_served: Option<TaskId>,
-    /// The number of events that tasks have emitted. `lost` counts those that were evicted.
+    /// The number of events that tasks have emitted, including the evicted ones counted in `lost`.
     emitted: u64,
     lost: u64,
 }
@@ -64,7 +64,8 @@ impl Outbox {
         }
     }
 
-    /// Returns whether another log can be opened. Task ends are never evicted, so they can fill the outbox.
+    /// Returns whether another log can be opened. This can be `false` because the outbox is full of task
+    /// ends, which are never evicted.
     #[must_use]
     pub fn has_room(&self) -> bool {
         self.logs.len() < LOGS_MAX && self.bytes <= self.bytes_max

@@ -1,4 +1,4 @@
-//! The worker's side of ownership: which claims it accepts, and the fences that it issues.
+//! The worker's side of ownership: which claims it accepts, and the fences (fencing tokens) that it issues.
 //!
 //! At most one control node holds the current fence, because the worker alone decides claims, one at a time.
 //! Every message that causes work carries the fence, so a former owner cannot cause any work even if it still
@@ -21,7 +21,7 @@ pub struct Present {
     pub link: LinkNumber,
     /// The latest roster version that the owner has reported.
     pub roster: RosterVersion,
-    /// The fence issued to the owner.
+    /// The fencing token issued to the owner.
     pub fence: Fence,
     held_since: Instant,
 }
@@ -31,7 +31,7 @@ pub struct Present {
 pub enum Verdict {
     /// The claimant now holds the current fence. The former owner, if any, must stand down.
     Granted {
-        /// The fence issued to the claimant.
+        /// The fencing token issued to the claimant.
         fence: Fence,
         /// The previous owner, if there was one.
         former: Option<Present>,
@@ -40,7 +40,7 @@ pub enum Verdict {
     Refused {
         /// The name of the current owner.
         present: NodeId,
-        /// The current owner's fence.
+        /// The current owner's fencing token.
         fence: Fence,
     },
 }

@@ -25,7 +25,7 @@ const SLOW_LINK_AFTER: Duration = Duration::from_secs(5);
 /// The stage of a handover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Stage {
-    /// The worker was asked to connect to the receiver, which has not requested it yet.
+    /// The worker was asked to connect to the receiver, and the receiver has not requested the worker yet.
     Calling,
     /// The receiver has requested the worker, and the owner is waiting for running event handlers to finish.
     Quieting,

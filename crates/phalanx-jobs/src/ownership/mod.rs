@@ -1,10 +1,10 @@
 //! Decides which control node hosts a worker's proxy. Control nodes claim the worker, and the worker
 //! arbitrates between them.
 //!
-//! On the worker, the [`Arbiter`] is the only issuer of fences, and the [`Finder`] searches for an owner. On
-//! a control node, the [`Steward`] is the ownership policy: it derives the next step from the acting owner
-//! and the proxy's state. A worker is moved by a [`Handover`], at a rate that the [`Pacer`] limits. Placement
-//! is outside this crate, and supplies the owners through [`Owners`].
+//! On the worker, the [`Arbiter`] is the only issuer of fences (fencing tokens), and the [`Finder`] searches
+//! for an owner. On a control node, the [`Steward`] is the ownership policy: it derives the next step from
+//! the acting owner and the proxy's state. A worker is moved by a [`Handover`], at a rate that the [`Pacer`]
+//! limits. Placement is outside this crate, and supplies the owners through [`Owners`].
 
 mod arbiter;
 mod directory;
@@ -53,7 +53,7 @@ impl Acting {
 /// An immutable view of placement and membership. It is replaced whenever either changes.
 pub trait Owners: Send + Sync + 'static {
     /// Returns the control node that should host the proxy of `worker`, or `None` while no control node owns
-    /// any partition.
+    /// any partition of the ring.
     fn acting(&self, worker: &NodeId) -> Option<Acting>;
     /// Returns whether `control` is the local node.
     fn is_me(&self, control: &NodeId) -> bool;
@@ -64,8 +64,8 @@ pub trait Owners: Send + Sync + 'static {
     fn controls(&self) -> Vec<NodeId>;
     /// Returns the version of the roster that this view is based on.
     fn roster(&self) -> RosterVersion;
-    /// Returns whether this node may hand over workers. It must not while it sees at most half of the roster,
-    /// because the other half may have a different view.
+    /// Returns whether this node is allowed to hand over workers. It is not allowed to while it sees at most
+    /// half of the control nodes, because the other half may have a different view.
     fn may_give(&self) -> bool {
         true
     }

@@ -65,8 +65,8 @@ impl Pacer {
         is_allowed
     }
 
-    /// Returns when the next move may start. Returns `None` if there is no time to wait for, or if too many
-    /// moves are in flight.
+    /// Returns when the next move may start. Returns `None` if the rate limit and settle time impose no wait,
+    /// or if too many moves are in flight.
     #[must_use]
     pub fn poll_timeout(&self, in_flight: usize) -> Option<Instant> {
         if in_flight < self.in_flight_max { self.ready_at() } else { None }

@@ -49,8 +49,8 @@ pub struct Steward;
 
 impl Steward {
     /// Returns the next step for one worker. `acting` is the node that should host the proxy, and `mine` is
-    /// whether that is this node. `by_dialling` is whether the worker must dial its owner. A control node's
-    /// own worker need not, because it is already linked to all control nodes.
+    /// whether that is this node. `by_dialling` is whether the worker must dial its owner. It is `false` for
+    /// a control node's own worker, which is already linked to all control nodes.
     #[must_use]
     pub fn next(holding: Holding, acting: Option<&Acting>, mine: bool, by_dialling: bool) -> Step {
         use Holding::{Active, Claiming, Giving, GivingAstray, Link, NoLink, Offered, Redirected};

@@ -13,8 +13,8 @@ use phalanx_base::{Boot, Fence, Lane, NodeId, Role};
 use crate::config::{Config, LINGER};
 use crate::wire::{DecodeError, Direction, Frame, Kind, Message, rule};
 
-/// A local identifier for a link, which increases with each new link of this node. The carrier assigns it,
-/// and may also have its own link ID.
+/// A local identifier for a link, which increases with each new link of this node. The transport assigns it,
+/// and may have a separate link ID of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LinkNumber(pub u64);
 
@@ -55,8 +55,8 @@ pub enum Side {
 /// How long a worker waits for a heartbeat before it reports unprompted, as a multiple of the heartbeat
 /// interval.
 ///
-/// Reports normally answer heartbeats, so the control node decides which workers report together. A batch of
-/// a dozen datagrams costs it little more than three separate ones.
+/// Reports normally answer heartbeats, so the control node decides which workers report together. This saves
+/// it work: a batch of a dozen datagrams costs little more than three separate ones.
 const UNPROMPTED_REPORT_FACTOR: f64 = 1.1;
 
 /// The first wire version in which a control node treats link-level acknowledgements as signs of life.
@@ -69,7 +69,7 @@ enum Stage {
     Opening,
     /// The session holds the current fence.
     Granted(Fence),
-    /// Another session holds the current fence. Replies may still pass until the given time.
+    /// The session's fence has been superseded. Replies are still accepted until the given time.
     Retired(Fence, Instant),
 }
 
@@ -124,8 +124,8 @@ pub struct Session {
     peer: Boot,
     link: SessionLink,
     stage: Stage,
-    /// The highest fence that this session has held. A message under this or an older fence is merely late,
-    /// not a violation.
+    /// The highest fence that this session has held. A message with this fence or an older one is merely
+    /// late, not a violation.
     highest_fence: Option<Fence>,
     last_seen_at: Instant,
     next_heartbeat_at: Instant,
@@ -142,8 +142,8 @@ impl Session {
     /// Creates a session over `link` that has no fence yet.
     ///
     /// The first heartbeat is offset by a hash of the worker's name, so sessions that open together do not
-    /// send heartbeats together. On a shared link, an unclaimed session never times out, and a retired one
-    /// reopens.
+    /// send heartbeats together. On a link shared with other traffic, an unclaimed session never times out,
+    /// and a retired one reopens.
     #[must_use]
     pub fn new(
         now: Instant,
@@ -192,8 +192,9 @@ impl Session {
         }
     }
 
-    /// Returns whether link-level acknowledgements answer heartbeats, so that a worker with nothing to report
-    /// need not. This is never true on a shared link, whose acknowledgements may be for other traffic.
+    /// Returns whether link-level acknowledgements count as replies to heartbeats, so that a worker with
+    /// nothing to report can stay quiet. This is never true on a shared link, whose acknowledgements may be
+    /// for other traffic.
     #[must_use]
     pub fn is_acknowledged(&self) -> bool {
         self.wire >= ACKNOWLEDGED_SINCE && self.acknowledged.is_some() && !self.link.is_shared
@@ -217,7 +218,7 @@ impl Session {
         self.link.number
     }
 
-    /// Returns the current fence if this session holds it.
+    /// Returns the worker's current fencing token if this session holds it.
     #[must_use]
     pub fn fence(&self) -> Option<Fence> {
         match self.stage {
@@ -346,7 +347,7 @@ impl Session {
             Stage::Retired(..) => Some(SessionTimeout::Ended),
             _ if now >= self.last_seen_at + self.silence_max => Some(SessionTimeout::Lost),
             Stage::Granted(_) if now >= self.next_heartbeat_at => {
-                // A slightly late heartbeat keeps the phase. Missed heartbeats are skipped.
+                // A slightly late heartbeat does not shift the schedule. Missed heartbeats are skipped.
                 let next = self.next_heartbeat_at + self.heartbeat_interval;
                 self.next_heartbeat_at = if next > now { next } else { now + self.heartbeat_interval };
                 Some(SessionTimeout::Beat)

@@ -190,7 +190,8 @@ impl TaskTable {
         }
     }
 
-    /// Marks a task as stopping because of a command of its own class. The task enforces its own deadline.
+    /// Marks a task as stopping because a class-specific command asked it to stop. The task enforces its own
+    /// deadline.
     pub fn note_stopping(&mut self, task: &TaskId) {
         self.change(task, |running| running.is_stopping = true);
     }
@@ -236,8 +237,8 @@ impl TaskTable {
         }
     }
 
-    /// Returns whether the end of every job instance has been fetched by its supervisor or is older than
-    /// [`END_HEARD_MAX`].
+    /// Returns whether every finished task of a job has had its outcome fetched by the job's supervisor, or
+    /// ended more than [`END_HEARD_MAX`] ago.
     #[must_use]
     pub fn are_ends_heard(&self, now: Instant) -> bool {
         self.ended.iter().all(|(_, ended)| !ended.awaits_supervisor(now))
@@ -293,7 +294,7 @@ impl TaskTable {
             return Err(Reason::CommandOutOfOrder);
         }
         if !running.streams.contains_key(stream) && running.streams.len() >= COMMAND_STREAMS_MAX {
-            // Stream IDs increase, so the first stream is among its caller's oldest.
+            // Evict the first stream. Stream IDs increase, so it is among its caller's oldest.
             running.streams.pop_first();
         }
         running.streams.insert(stream.clone(), sequence + 1);
@@ -398,8 +399,8 @@ impl TaskTable {
         tasks
     }
 
-    /// Applies `change` to a running task, and updates the deadline index and the count of outliving tasks to
-    /// match.
+    /// Applies `change` to a running task, and then updates the deadline index and the count of tasks that
+    /// outlive the worker's process.
     fn change(&mut self, task: &TaskId, change: impl FnOnce(&mut RunningTask)) {
         let Some(running) = self.running.get_mut(task) else { return };
         let before = (running.due_at(), running.outlives());

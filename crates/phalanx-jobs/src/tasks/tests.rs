@@ -227,7 +227,7 @@ fn oldest_finished_tasks_are_evicted_with_their_logs() {
     assert_eq!(table.details(now, &TaskId(call(2))), None);
     let kept = table.details(now, &TaskId(call(3))).unwrap();
     assert_eq!((kept.state, kept.log), (TaskState::Killed, vec!["a line".to_owned()]));
-    // Large outputs evict other tasks sooner.
+    // Large outputs reach the size limit, so tasks are evicted before the count limit is reached.
     let large = Bytes::from(vec![0; ENDED_OUTPUT_BYTES_MAX / 4]);
     for number in count..count + 5 {
         let task = TaskId(call(number));

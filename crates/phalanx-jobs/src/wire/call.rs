@@ -79,10 +79,10 @@ pub enum OnDisconnect {
 pub struct Call {
     /// The call's ID.
     pub id: CallId,
-    /// The fence of the session that carries the call.
+    /// The fencing token of the session that carries the call.
     pub fence: Fence,
-    /// The generation of the worker boot that the call is addressed to, set where the call entered the
-    /// cluster.
+    /// The generation of the worker process that the call is addressed to. It is set by the node where the
+    /// call entered the cluster.
     pub generation: Generation,
     /// The time left until the call's deadline, in milliseconds. Each node converts it to a deadline on its
     /// own clock.
@@ -127,8 +127,8 @@ pub struct Forward {
     pub worker: NodeId,
     /// The call's ID.
     pub id: CallId,
-    /// The generation of the worker boot that the call is addressed to, set where the call entered the
-    /// cluster.
+    /// The generation of the worker process that the call is addressed to. It is set by the node where the
+    /// call entered the cluster.
     pub generation: Generation,
     /// The time left until the call's deadline, in milliseconds.
     pub remaining_ms: u64,

@@ -11,7 +11,7 @@ use super::{ClassId, Instance, TaskId};
 pub struct Attach {
     /// The sender's roster version.
     pub roster: RosterVersion,
-    /// The highest fence of this worker that the sender has seen.
+    /// The highest fencing token of this worker that the sender has seen.
     pub last_fence: Fence,
     /// The worker's current owner, if the worker named one and the sender considers it down.
     pub sees_down: Option<NodeId>,
@@ -34,7 +34,7 @@ pub struct Standby {
 /// A worker's acceptance of a control node's claim.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attached {
-    /// The fence of this session.
+    /// The fencing token that the worker has issued to its new owner.
     pub fence: Fence,
     /// The worker's state.
     pub status: NodeStatus,
@@ -49,7 +49,7 @@ pub struct Attached {
 /// The state of one task's event log, which a worker sends to its new owner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskSnapshot {
-    /// The fence of this session.
+    /// The fencing token of this session.
     pub fence: Fence,
     /// The task that the log belongs to.
     pub task: TaskId,
@@ -68,7 +68,7 @@ pub struct TaskSnapshot {
 pub struct Nack {
     /// The worker's current owner.
     pub present: NodeId,
-    /// The current owner's fence.
+    /// The current owner's fencing token.
     pub fence: Fence,
 }
 
@@ -84,7 +84,7 @@ pub struct Redirect {
 /// An owner's message that it gives up a worker without a handover.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Release {
-    /// The fence of this session.
+    /// The fencing token of this session.
     pub fence: Fence,
     /// The control node that should host the worker now.
     pub owner: Standby,
@@ -93,7 +93,7 @@ pub struct Release {
 /// A worker's message to its former owner that it has accepted another one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StandDown {
-    /// The fence of this session, which is no longer current.
+    /// The fencing token of this session, which is no longer current.
     pub fence: Fence,
 }
 

@@ -11,7 +11,7 @@ use crate::outcome::{Reason, TaskEnd, truncate_reason};
 /// One entry of a task's event log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventEntry {
-    /// The fence of this session.
+    /// The fencing token of this session.
     pub fence: Fence,
     /// The task that the entry belongs to.
     pub task: TaskId,
@@ -66,7 +66,7 @@ impl EventBody {
 /// An owner's acknowledgement that it has handled a task's events.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ack {
-    /// The fence of this session.
+    /// The fencing token of this session.
     pub fence: Fence,
     /// The task whose events were handled.
     pub task: TaskId,
@@ -80,7 +80,7 @@ pub struct Ack {
 /// time that entry is sent. Added in wire version 3.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ending {
-    /// The fence of this session.
+    /// The fencing token of this session.
     pub fence: Fence,
     /// The task that ended.
     pub task: TaskId,

@@ -18,8 +18,8 @@ pub struct GatewayCall {
     pub number: u64,
     /// The worker that should run the call.
     pub worker: NodeId,
-    /// The generation of the worker boot that the call is restricted to, if any. A command to a task has one,
-    /// for example.
+    /// The generation of the worker process that the call is restricted to, if any. For example, a command is
+    /// restricted to the process that runs its task.
     pub bound: Option<Generation>,
     /// The total time allowed for the call, in milliseconds.
     pub remaining_ms: u64,

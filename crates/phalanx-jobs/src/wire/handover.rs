@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use super::TaskId;
 
-/// An acting owner's request that the control node that hosts a worker offer it for handover.
+/// A request for a handover offer. The worker's acting owner sends it to the control node that currently
+/// hosts the worker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Wanted {
     /// The requested worker.
@@ -26,14 +27,16 @@ pub struct Wanted {
 pub struct Offer {
     /// The offered worker.
     pub worker: NodeId,
-    /// The generation of the worker's boot. The states are invalid for any other boot.
+    /// The generation of the worker's process. The offer's handler states are invalid once the worker
+    /// restarts.
     pub generation: Generation,
-    /// The fence that the sender holds.
+    /// The fencing token that the sender holds.
     pub fence: Fence,
     /// The offer's number. It increases with each new offer under this fence, and stays the same when an
     /// offer is resent.
     pub number: u64,
-    /// How long the offer is valid, in milliseconds. It expires well before the sender resumes on its own.
+    /// How long the offer is valid, in milliseconds. It expires well before the sender would resume handling
+    /// the worker's events.
     pub valid_ms: u64,
     /// An encoded [`HandoverToken`] to present to the worker.
     pub token: Bytes,
@@ -55,7 +58,7 @@ pub struct TaskState {
 pub struct Declined {
     /// The worker that was offered.
     pub worker: NodeId,
-    /// The fence of the declined offer.
+    /// The fencing token of the declined offer.
     pub fence: Fence,
     /// The number of the declined offer.
     pub number: u64,
@@ -73,7 +76,7 @@ pub struct HandoverToken {
     pub worker: NodeId,
     /// The generation of the worker's boot.
     pub generation: Generation,
-    /// The fence of the owner that hands the worker over. It must be the current fence.
+    /// The fencing token of the owner that hands the worker over. It must be the worker's current one.
     pub fence: Fence,
     /// The control node that may claim the worker.
     pub receiver: NodeId,

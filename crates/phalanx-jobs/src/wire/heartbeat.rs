@@ -8,7 +8,7 @@ use super::Standby;
 /// The owner's heartbeat.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Beat {
-    /// The fence of this session.
+    /// The fencing token of this session.
     pub fence: Fence,
     /// The owner's roster version.
     pub roster: RosterVersion,
@@ -19,7 +19,7 @@ pub struct Beat {
 /// The worker's heartbeat and report.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
-    /// The fence of this session.
+    /// The fencing token of this session.
     pub fence: Fence,
     /// The worker's state.
     pub status: NodeStatus,
@@ -32,7 +32,7 @@ pub struct Report {
 /// A worker's report of its resource usage.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gauge {
-    /// The fence of this session.
+    /// The fencing token of this session.
     pub fence: Fence,
     /// The worker's current resource usage.
     pub usage: Usage,

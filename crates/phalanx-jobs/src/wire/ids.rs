@@ -12,19 +12,19 @@ use serde::{Deserialize, Serialize};
 
 use crate::outcome::truncate_reason;
 
-/// A call's identifier: the boot of the node where it entered the cluster, and a sequence number from that
-/// boot.
+/// A call's identifier: the name and generation of the node where it entered the cluster, and a sequence
+/// number that this node assigned.
 ///
-/// A retry carries the same ID. The worker can therefore distinguish a retry from a new call, and a call
-/// older than its window from one that it has never seen.
+/// A retry carries the same ID, so the worker can distinguish it from a new call. Because sequence numbers
+/// increase, the worker can also distinguish a call that it has forgotten from one that it has never seen.
 ///
 /// IDs are ordered by sequence number first. This usually decides a comparison at once, and orders one
 /// caller's calls by age.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CallId {
-    /// The boot of the node where the call entered the cluster.
+    /// The name and generation of the node where the call entered the cluster.
     pub caller: Boot,
-    /// A number that increases with each call of that boot.
+    /// A number that increases with each call that the caller's process makes.
     pub sequence: u64,
 }
 

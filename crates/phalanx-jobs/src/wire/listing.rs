@@ -33,8 +33,8 @@ pub struct HostedWorker {
     pub worker: NodeId,
     /// The generation of the worker's boot.
     pub generation: Generation,
-    /// The fence under which the worker is hosted. If two nodes list the same worker, the one with the higher
-    /// fence is current.
+    /// The fencing token under which the worker is hosted. If two nodes list the same worker, the one with
+    /// the higher token is current.
     pub fence: Fence,
     /// The worker's status.
     pub status: NodeStatus,

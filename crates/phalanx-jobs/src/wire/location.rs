@@ -27,8 +27,8 @@ pub enum Hosting {
     Between,
     /// The node hosts the worker's proxy.
     Hosted {
-        /// The fence under which the worker is hosted. If two nodes claim to host it, the one with the higher
-        /// fence is current.
+        /// The fencing token under which the worker is hosted. If two nodes claim to host it, the one with
+        /// the higher token is current.
         fence: Fence,
         /// The generation of the worker's boot.
         generation: Generation,

@@ -15,7 +15,7 @@ pub const NEWS_NAME_BYTES_MAX: usize = 128;
 pub struct Published {
     /// The control node that published the item.
     pub origin: Boot,
-    /// The item's sequence number within the origin's boot, starting at 1.
+    /// The item's sequence number, which starts at 1 each time the origin restarts.
     pub number: u64,
     /// The item's content.
     pub news: News,

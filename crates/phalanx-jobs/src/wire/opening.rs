@@ -21,7 +21,7 @@ pub enum Opening {
     Gossip,
     /// A transfer into a task on the receiving worker.
     Transfer {
-        /// The fence of the sender's session with the worker.
+        /// The fencing token of the sender's session with the worker.
         fence: Fence,
         /// The generation of the worker boot that runs the task.
         generation: Generation,
@@ -50,7 +50,7 @@ pub enum Opening {
     /// A transfer from a task on the receiving worker. After this frame, the opener only reports what it has
     /// received.
     Fetch {
-        /// The fence of the opener's session with the worker.
+        /// The fencing token of the opener's session with the worker.
         fence: Fence,
         /// The generation of the worker boot that runs the task.
         generation: Generation,
@@ -81,8 +81,8 @@ pub enum Opening {
     Topics,
 }
 
-/// The maximum size of a fetch's note in bytes. Together with the longest names, it fits within the size
-/// limit of an opening frame.
+/// The maximum size in bytes of a fetch's note, which describes the requested data. Together with the longest
+/// names, it fits within the size limit of an opening frame.
 pub const FETCH_NOTE_BYTES_MAX: usize = 512;
 
 /// The ID of a transfer to or from one task. It is unique on the control node where the transfer starts.

@@ -17,7 +17,8 @@ const TAG: u8 = 0x7f;
 pub(crate) enum RelayHeader {
     /// The opener's request that the relay connect this stream to the given control node.
     To(NodeId),
-    /// Identifies the far end. The relay sends it to the target, and the target answers with its own.
+    /// Identifies the node at the far end of the relayed stream. The relay sends this header to the target,
+    /// and the target answers with a `From` header that identifies itself.
     From {
         boot: Boot,
         /// The wire version of the link between the far end and the relay.

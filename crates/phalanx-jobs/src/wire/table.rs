@@ -93,8 +93,8 @@ kinds! {
     Gauge = 20, Control, ToControl, true, SMALL_BYTES;
     /// A worker's report that it cannot reach the owner that it was redirected to.
     Stranded = 21, Control, ToControl, false, SMALL_BYTES;
-    /// A call for a worker. The session does not check its fence, so that the worker can reply to a call with
-    /// a stale one.
+    /// A call for a worker. The session does not check its fence, so that the worker can still reply to a
+    /// call whose fence is stale.
     Call = 30, Request, ToWorker, false, PAYLOAD_BYTES_MAX + ENVELOPE_BYTES;
     /// The cancellation of a call whose caller went away.
     Cancel = 31, Request, ToWorker, false, SMALL_BYTES;
@@ -124,7 +124,7 @@ kinds! {
     Locate = 63, Request, BetweenControls, false, SMALL_BYTES;
     /// The reply to [`Kind::Locate`].
     Located = 64, Request, BetweenControls, false, SMALL_BYTES;
-    /// A request that the receiver offer a worker for handover.
+    /// A request that the receiver of this frame offer a worker for handover.
     Wanted = 65, Request, BetweenControls, false, SMALL_BYTES;
     /// An owner's offer to hand over a worker.
     Offer = 66, Request, BetweenControls, false, PAYLOAD_BYTES_MAX;

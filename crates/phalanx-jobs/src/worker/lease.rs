@@ -10,12 +10,13 @@ use phalanx_base::Fence;
 
 use super::WorkerCore;
 
-/// The lease is renewed at most this many times per `silence_max`: once a second by default.
+/// The maximum number of lease renewals per heartbeat timeout (`silence_max`). By default, this is one
+/// renewal per second.
 const RENEWALS_PER_SILENCE: u32 = 15;
 
 #[derive(Debug, Default)]
 pub(super) struct Lease {
-    /// The current owner's fence, and the time of its last sign of life.
+    /// The current owner's fencing token, and the time of the owner's last sign of life.
     last_seen: Option<(Fence, Instant)>,
     /// Signs of life before this time do not renew the lease.
     renews_from: Option<Instant>,
@@ -27,8 +28,8 @@ impl Lease {
         match self.last_seen.replace((fence, seen_at)) {
             Some((same, before)) if same == fence => {
                 if seen_at > before + silence_max {
-                    // The worker was stalled and is reading old frames. Wait for the session to show that it
-                    // is still alive.
+                    // The worker was stalled and may be reading old frames. Do not renew until the session
+                    // has survived another `silence_max`.
                     self.renews_from = Some(seen_at + silence_max);
                 }
             }
@@ -39,7 +40,8 @@ impl Lease {
         }
         let step = silence_max / RENEWALS_PER_SILENCE;
         self.renews_from = Some(seen_at + step);
-        // One step covers the signs of life that renew nothing. The other lets a healthy worker act before the lease expires.
+        // Add two steps of slack. The first covers signs of life that arrive between renewals. The second
+        // lets a healthy worker act before the lease expires.
         Some(seen_at + silence_max + 2 * step)
     }
 }

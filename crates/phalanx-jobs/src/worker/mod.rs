@@ -65,7 +65,7 @@ pub enum WorkerEvent {
     RunRequest {
         /// The request's call ID.
         call: CallId,
-        /// The worker generation and the fence that the call carried.
+        /// The worker generation and the fencing token that the call carried.
         under: (Generation, Fence),
         /// When the request times out.
         deadline: Instant,
@@ -78,8 +78,8 @@ pub enum WorkerEvent {
     RunTask {
         /// The task's ID.
         task: TaskId,
-        /// The worker generation and the fence that the call carried. `None` if they were already reported in
-        /// [`WorkerEvent::TaskAccepted`].
+        /// The worker generation and the fencing token that the call carried. `None` if they were already
+        /// reported in [`WorkerEvent::TaskAccepted`].
         under: Option<(Generation, Fence)>,
         /// The name of the task's job class.
         class: Cow<'static, str>,
@@ -93,7 +93,7 @@ pub enum WorkerEvent {
     TaskAccepted {
         /// The accepted task.
         task: TaskId,
-        /// The worker generation and the fence that the call carried.
+        /// The worker generation and the fencing token that the call carried.
         under: (Generation, Fence),
     },
     /// Deliver a command to a task.
@@ -102,7 +102,7 @@ pub enum WorkerEvent {
         task: TaskId,
         /// The command's call ID.
         call: CallId,
-        /// The worker generation and the fence that the call carried.
+        /// The worker generation and the fencing token that the call carried.
         under: (Generation, Fence),
         /// The encoded command.
         body: Bytes,
@@ -119,7 +119,7 @@ pub enum WorkerEvent {
     Owned {
         /// The new owner's name and generation.
         owner: Boot,
-        /// The fence issued to the new owner.
+        /// The fencing token issued to the new owner.
         fence: Fence,
         /// Whether the previous owner handed the worker over.
         given: bool,
@@ -149,8 +149,8 @@ pub struct WorkerCore {
     status: NodeStatus,
     arbiter: Arbiter,
     sessions: BTreeMap<LinkNumber, Session>,
-    /// The latest refused claim of each session. When the current owner is lost, the one with the newest
-    /// roster wins immediately.
+    /// The latest refused claim of each session. When the current owner is lost, the claim with the newest
+    /// roster version is granted immediately.
     refused_claims: BTreeMap<LinkNumber, Attach>,
     /// The links to control nodes that have redirected the worker to another owner.
     redirected_by: BTreeSet<LinkNumber>,
@@ -166,8 +166,8 @@ pub struct WorkerCore {
     pending_starts: BTreeMap<TaskId, PendingStart>,
     outbox: Outbox,
     traces: Traces,
-    /// Whether the current owner has sent a heartbeat under its fence. It then knows all event logs, so
-    /// events may be sent.
+    /// Whether events can be sent to the current owner. Set by the owner's first heartbeat, which shows that
+    /// it has received the snapshots of all event logs.
     may_send_events: bool,
     /// Whether the current labels have been sent to the current owner.
     labels_reported: bool,
@@ -392,7 +392,7 @@ impl WorkerCore {
         self.send_events();
     }
 
-    /// Appends an event that a task emitted in a different span than the one that it was started in.
+    /// Appends an event that a task emitted within a span other than the span of the task's start.
     pub fn handle_traced_emit(&mut self, task: &TaskId, body: Bytes, trace: TraceParent) {
         self.outbox.push_traced(task, EventBody::Emitted(body), trace);
         self.send_events();
@@ -431,7 +431,7 @@ impl WorkerCore {
 
 // Kept tasks: tasks from an earlier boot that outlived the worker's process and continue in this boot.
 impl WorkerCore {
-    /// Adopts a task from an earlier boot. Must be called before the first session.
+    /// Adopts a task that survived a restart of the worker. Must be called before the first session.
     ///
     /// The task's ID counts as started, so another start with that ID is a duplicate. The task gets a new
     /// event log, because the previous one was only in memory.
@@ -440,8 +440,8 @@ impl WorkerCore {
     /// task counts toward [`tasks_max`](crate::Config::tasks_max) but is not refused by that limit, because
     /// it is already running. Its attempt is likewise recorded without being checked.
     pub fn handle_kept(&mut self, now: Instant, task: TaskId, start: TaskStart) -> bool {
-        // `Forgotten` is expected if another kept task came from a later boot of the same caller. That would
-        // bar a new start, but the task is not a duplicate.
+        // `Forgotten` is expected if the same caller, after restarting, started another of the kept tasks. It
+        // would prevent a new start, but does not mean that this task is a duplicate.
         let is_new = matches!(self.begun.lookup(&task.0), Begun::No | Begun::Forgotten);
         if !is_new || !self.outbox.has_room() {
             return false;
@@ -540,7 +540,7 @@ impl WorkerCore {
         self.events.push_back(WorkerEvent::RunTask { task, under: None, class, body, instance });
     }
 
-    /// Records that a command of the task's own class has asked it to stop.
+    /// Records that a class-specific command has asked a task to stop.
     pub fn handle_stopping(&mut self, task: &TaskId) {
         self.tasks.note_stopping(task);
     }

@@ -12,15 +12,16 @@ use crate::wire::{Gauge, Report};
 /// scheduling.
 const USAGE_CHANGE_PERCENT_MIN: u8 = 5;
 
-/// The number of heartbeats that get a report after a change. One is not enough: call outcomes that affect
-/// the task count use another lane, and may reach the owner after the report.
+/// The number of heartbeats that the worker answers with a report after a change. One is not enough: call
+/// outcomes that affect the task count use another lane, and may reach the owner after the report.
 const REPORTS_AFTER_CHANGE: u8 = 2;
 
 /// The number of heartbeats after which the worker reports even without a change, so that errors in the
 /// owner's view do not persist. This is about five minutes by default.
 const REFRESH_HEARTBEATS: u8 = 60;
 
-/// Decides which heartbeats get a report on a link whose acknowledgements already show liveness.
+/// Decides which heartbeats the worker answers with a report. Used on links whose acknowledgements already
+/// show that the worker is alive.
 #[derive(Debug, Default)]
 pub(super) struct ReportSchedule {
     /// The total number of task starts and ends at the time of the last heartbeat.
@@ -50,8 +51,8 @@ impl WorkerCore {
         }
     }
 
-    /// Responds to a heartbeat on a link that acknowledges it automatically, by sending only what has
-    /// changed.
+    /// Responds to a heartbeat by sending only what has changed. Used on links that acknowledge heartbeats
+    /// automatically.
     pub(super) fn report_changes(&mut self, link: LinkNumber) {
         let session = self.sessions.get(&link).filter(|session| session.is_acknowledged());
         let Some(fence) = session.and_then(Session::fence) else { return };

@@ -194,7 +194,7 @@ impl WorkerCore {
         let others = self.sessions.values().filter(|session| session.peer().node != *owner);
         let links: Vec<LinkNumber> = others.map(Session::link).collect();
         for link in links {
-            // This node may now claim the worker, so its link must stay open.
+            // That control node may now claim the worker, so its link must stay open.
             self.redirected_by.remove(&link);
             self.send(link, Stranded { owner: owner.clone() });
         }

@@ -55,7 +55,8 @@ impl WorkerCore {
                 continue;
             }
             let at = deadline(self.tasks.stop_grace(&task));
-            // Many programs treat a second SIGTERM as a request to quit without cleaning up.
+            // Avoid a redundant stop request: many programs treat a second SIGTERM as a request to quit
+            // without cleaning up.
             if !self.tasks.stops_by(&task, at) {
                 self.stop_task(now, &task, at);
             }

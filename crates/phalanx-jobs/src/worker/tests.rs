@@ -366,8 +366,9 @@ fn kept_task_disconnect_timer_starts_with_worker() {
 }
 
 proptest::proptest! {
-    /// For any set of kept tasks from any boots of a caller, a kept ID never starts again, however often and
-    /// for whichever worker boot it is requested. Every other ID starts at most once.
+    /// A task that survived a restart never starts again, however often its start is retried and whichever
+    /// worker generation the retry addresses. Every other task ID starts at most once. The surviving tasks
+    /// come from arbitrary generations of the caller.
     #[test]
     fn kept_task_never_starts_again(
         kept in proptest::collection::btree_set((1_u64..4, 0_u64..12), 0..10),

@@ -257,7 +257,7 @@ impl Transition<'_> {
         self.forget_links();
     }
 
-    /// Restarts a crashed control node with a new boot.
+    /// Restarts a crashed control node with a new generation.
     pub(crate) fn restart(&mut self, node: Node) {
         let control = self.control(node);
         *control = Control::started(control.boot + 1, control.knows_change);

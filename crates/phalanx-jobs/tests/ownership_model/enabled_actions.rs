@@ -6,8 +6,8 @@
 //! Two timing rules are part of the protocol and always hold:
 //!
 //! - An owner is protected from rival claims for a period, measured by the arbiter's clock.
-//! - No frame is in flight for longer than the margin between an offer's expiry and the moment its issuer
-//!   resumes.
+//! - No frame is in flight for longer than the offer margin, which is the time between an offer's expiry and
+//!   the moment its issuer resumes.
 
 use phalanx_jobs::Stage as HandoverStage;
 
@@ -47,7 +47,8 @@ impl EnabledActions<'_> {
         self.add(is_possible && remaining_budget(self.world, fault) > 0, Action::Fault(fault));
     }
 
-    /// Adds a timer's action if it is due, or otherwise a fault if it can fire early.
+    /// Adds a timer's action if the timer is due. Otherwise, if the timer can fire early, adds that as a
+    /// fault.
     fn timer(&mut self, is_due: bool, is_early: bool, on_time: Action, timer: Timer) {
         self.add(is_due, on_time);
         self.fault(is_early && !is_due, Fault::Early(timer));
@@ -148,8 +149,9 @@ impl EnabledActions<'_> {
         self.world.control(node).offer.is_some_and(is_stale)
     }
 
-    /// Returns whether a handover may time out, given the offer margin. It may not while the offer is usable
-    /// or while its token or the resulting stand-down is in flight. A dead link is always detected first.
+    /// Returns whether the offer margin allows a handover to time out. It cannot time out while the offer is
+    /// usable, or while the offer's token or the resulting stand-down is in flight. A dead link is always
+    /// detected before the timeout.
     fn may_abort_handover(&self, node: Node) -> bool {
         let control = self.world.control(node);
         let Claim::HandingOver(fence, giving) = &control.claim else { return false };

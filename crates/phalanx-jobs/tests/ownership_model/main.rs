@@ -79,7 +79,8 @@ fn one_move(events: u8) -> Rules {
     rules_with(events, Budget { ring_changes: 1, ..none() })
 }
 
-/// Checks the timing assumptions that the model makes.
+/// Checks the model's timing assumptions: an offer stays usable for some time, and an owner detects a dead
+/// link before it resumes after an offer.
 #[test]
 fn timeouts_leave_the_offer_margin() {
     assert!(GIVING_STEP_MAX >= 2 * OFFER_MARGIN, "an offer should be usable for some time");

@@ -44,7 +44,7 @@ pub(crate) enum Action {
     ControlTimesOut(Node),
     /// The worker's heartbeat timeout for its current owner expires.
     WorkerTimesOut,
-    /// The time for which a former owner's link stays open for replies expires.
+    /// The period in which a former owner's link stays open for replies ends.
     LingerEnds(u8),
     /// The period in which the current owner is protected from rival claims ends.
     Settled,

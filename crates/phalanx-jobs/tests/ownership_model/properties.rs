@@ -30,7 +30,7 @@ pub(crate) struct History {
     pub(crate) violations: BTreeSet<Violation>,
     /// The highest fence that was granted.
     granted: u8,
-    /// The fence that was handed over with the last token.
+    /// The fence of the owner that issued the most recently used handover token.
     handed_over: u8,
     /// The highest sequence number passed to an event handler on any node.
     dispatched: u8,

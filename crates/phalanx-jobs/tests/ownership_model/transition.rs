@@ -79,7 +79,7 @@ impl Transition<'_> {
         self.forget_links();
     }
 
-    /// Removes the links that both ends have abandoned, and breaks those that the worker has.
+    /// Removes the links that both ends have abandoned, and breaks those that only the worker has abandoned.
     pub(crate) fn forget_links(&mut self) {
         let World { links, controls, .. } = &mut self.world;
         links.retain(|link| {

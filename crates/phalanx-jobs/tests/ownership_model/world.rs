@@ -1,8 +1,8 @@
 //! One state of the model: two control nodes, a worker, the messages in flight, and the history.
 //!
 //! Two states must be equal exactly if they have the same possible futures. Therefore numbers restart at one
-//! with each boot, the history keeps only what a property needs, and the cores get instants that are steps of
-//! one clock (see `worker` and `control`).
+//! when a node restarts, the history keeps only what a property needs, and the cores get their instants from
+//! one discrete clock (see `transition`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
@@ -54,8 +54,8 @@ pub(crate) struct Token {
     pub(crate) generation: u8,
     pub(crate) fence: u8,
     pub(crate) receiver: Node,
-    /// The highest acknowledged sequence number. One log represents all logs, because the digest of several
-    /// cursors matches exactly if each cursor does.
+    /// The highest acknowledged sequence number. The model needs only one log, because the digest of several
+    /// logs' cursors matches exactly if each cursor does.
     pub(crate) cursor: u8,
 }
 
@@ -116,8 +116,8 @@ pub(crate) struct Control {
     pub(crate) last_fence: u8,
     pub(crate) refused_for: Option<Node>,
     pub(crate) offer: Option<Offer>,
-    /// The last declined offer and, in `taken`, the last accepted one, as (worker generation, fence, offer
-    /// number).
+    /// The last declined offer, as (worker generation, fence, offer number). `taken` holds the last accepted
+    /// offer in the same form.
     pub(crate) declined: Option<(u8, u8, u8)>,
     pub(crate) taken: Option<(u8, u8, u8)>,
     pub(crate) is_wanted: bool,

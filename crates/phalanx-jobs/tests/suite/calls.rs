@@ -119,7 +119,7 @@ fn old_fence_refuses_new_calls_but_accepted_calls_get_their_reply() {
     let accepted = world.call("a", request());
     world.settle();
     let late = world.call("a", request());
-    // b takes over before the second call arrives.
+    // `b` takes over before the second call arrives.
     world.jump(10 * SECOND);
     world.set_view("b", |view| {
         view.acting = Some("b");

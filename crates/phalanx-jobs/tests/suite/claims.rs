@@ -15,8 +15,8 @@ fn exchange_frames(world: &mut World, link: LinkNumber) {
     while world.deliver(link, To::Worker, Lane::Control) || world.deliver(link, To::Control, Lane::Control) {}
 }
 
-/// Returns a world in which `b`, at this roster version, considers `a` down and claims the worker after `a`'s
-/// protection period.
+/// Returns a world in which `b` has the given roster version, considers `a` down, and claims the worker after
+/// `a`'s protection period.
 fn rival(roster: u64) -> World {
     let mut world = World::attached();
     world.advance(OWNER_HELD_MIN);
@@ -98,7 +98,8 @@ fn stranded_from_c() -> World {
     world
 }
 
-/// Both nodes claim the stranded worker. `a` wins, and `b` becomes the acting owner before it learns of that.
+/// Both nodes claim the stranded worker and `a` wins. `b` becomes the acting owner before it learns that it
+/// lost, and must still end up hosting the worker.
 #[test]
 fn standby_that_becomes_the_acting_owner_requests_a_handover() {
     let mut world = stranded_from_c();
@@ -317,8 +318,8 @@ fn minority_side_hosts_unowned_workers() {
     world.connect("b");
     world.settle();
     assert_eq!(world.fence("b"), Some(2));
-    // The partition heals. The ring assigns the worker to `a`, but `b` hands nothing over until it sees a
-    // majority of the control nodes.
+    // The network partition heals. The ring assigns the worker to `a`, but `b` hands nothing over until it
+    // sees a majority of the control nodes.
     world.set_view("b", |view| {
         view.acting = Some("a");
         view.down.clear();

@@ -208,7 +208,7 @@ fn oversized_state_clears_the_checkpoint() {
 #[test]
 fn heartbeat_does_not_start_events_before_all_snapshots_arrive() {
     let (mut world, task) = with_task(Config::default());
-    // `b`'s claim is refused for so long that a heartbeat is due as soon as it is granted.
+    // `b`'s claim is refused for so long that a heartbeat is already due when the claim is granted.
     world.set_view("b", |view| view.acting = Some("b"));
     let link = world.connect("b");
     world.advance(6 * SECOND);
@@ -343,7 +343,8 @@ fn start_that_never_arrived_is_no_longer_tracked() {
     world.advance(SECOND);
 }
 
-/// The first start was lost with its link, and the retry comes before the worker has sent all its snapshots.
+/// A task's start is lost with its link and retried before the worker has sent all its snapshots. The task's
+/// events must still be handled.
 #[test]
 fn start_retried_while_a_session_opens_is_tracked() {
     let (mut world, _) = with_task(Config::default());

@@ -52,7 +52,8 @@ fn handovers_are_limited_per_second_and_in_flight() {
     assert!(redirects(&mut fleet) > 0);
 }
 
-/// The workers have no link to their next owner, and there are more of them than may move at once.
+/// No worker can link to its next owner, and there are more workers than the limit on concurrent moves. Even
+/// the last worker must get its redirect.
 #[test]
 fn workers_that_cannot_move_do_not_block_others() {
     let mut fleet = Fleet::new(3 * MOVES_IN_FLIGHT_MAX as u64);
@@ -76,7 +77,8 @@ fn generation_claimed_by_a_worker_under_a_control_nodes_name_is_forgotten() {
     assert!(!fleet.events().iter().any(closes));
 }
 
-/// The acting owner `b` is alive but has no link to this node.
+/// The acting owner `b` is alive but has no link to this node, so this node must claim its own worker after a
+/// timeout.
 #[test]
 fn control_node_claims_its_own_worker_if_no_other_node_does() {
     let mut fleet = Fleet::new(0);

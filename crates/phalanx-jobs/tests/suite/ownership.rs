@@ -298,7 +298,8 @@ fn handover_needs_a_majority_and_a_drain_skips_the_settle_time() {
 fn owner_keeps_the_worker_if_the_receiver_declines_or_never_asks() {
     let mut world = World::attached();
     world.set_view("a", |view| (view.acting, view.leaving) = (Some("b"), true));
-    // `b` does not know of the change, so it redirects the worker back and requests no handover.
+    // `b` does not know that it is now the acting owner, so it redirects the worker back and requests no
+    // handover.
     world.advance(GIVING_STEP_MAX + GIVING_PAUSE);
     assert_eq!(world.fence("a"), Some(1));
     let link = world.connect("b");

@@ -168,7 +168,7 @@ fn infinite_loop_times_out_anywhere() {
         r#"(module (memory (export "memory") 1) (func (export "phalanx_alloc") (param i32) (result i32) (loop (br 0)) unreachable) {run})"#
     );
     assert_eq!(call(wat::parse_str(allocate).unwrap(), b""), timed_out);
-    // A tail call is a loop too.
+    // An endless tail call is interrupted like any other loop.
     let tail = r#"(func $f (param i32 i32) (result i64) (return_call $f (local.get 0) (local.get 1))) (export "run" (func $f))"#;
     assert_eq!(call(source("", tail), b""), timed_out);
     // Bulk memory operations are interrupted too.
@@ -287,7 +287,7 @@ fn out_of_bounds_range_is_detected() {
 struct HostFunction {
     name: &'static str,
     parameters: usize,
-    /// Whether the function returns a value.
+    /// Whether the host function returns a value.
     returns: bool,
 }
 

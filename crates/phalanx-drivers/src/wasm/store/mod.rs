@@ -148,8 +148,8 @@ impl Store {
         )
     }
 
-    /// Applies a change to a clone of the catalogue, persists it, and then commits it. Calls that started in
-    /// between run to completion.
+    /// Applies a change to a clone of the catalogue, persists the clone, and then commits it. Calls that
+    /// start before the commit run to completion.
     fn change<T>(
         &self,
         change: impl FnOnce(&mut Catalogue<Arc<Compiled>>) -> Result<T, WasmError>,

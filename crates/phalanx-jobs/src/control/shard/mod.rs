@@ -185,7 +185,8 @@ impl ShardCore {
                 ControlEvent::CloseLink(link.link, "this control node hosts as many workers as it can");
             return self.effects.event(event);
         } else if self.proxies.get(&worker).is_some_and(Proxy::is_control_node) {
-            // The control node may have lost its link only briefly, so its tasks must not be treated as lost.
+            // Reject a worker that uses a control node's name. The real control node may have lost its link
+            // only briefly, so its tasks must not be treated as lost.
             return self.effects.event(ControlEvent::CloseLink(link.link, "a control node has this name"));
         }
         self.links.insert(link.link, worker.clone());
@@ -197,8 +198,8 @@ impl ShardCore {
         self.refresh(&worker);
     }
 
-    /// Drops the proxy of a worker that used a control node's name. A worker's credential is weaker, so its
-    /// reports must not affect the real control node.
+    /// Drops the proxy of a worker that used a control node's name. A worker's credential is less trusted
+    /// than a control node's, so its reports must not affect the real control node.
     fn forget_impostor(&mut self, now: Instant, control: &NodeId) {
         if let Some(proxy) = self.proxies.get(control).filter(|proxy| !proxy.is_control_node()) {
             if let Some(link) = proxy.link_id() {
@@ -388,7 +389,7 @@ fn is_routine(kind: u8) -> bool {
 
 // Read-only queries about a shard's workers.
 impl ShardCore {
-    /// Iterates over the shard's workers with their status and, if they are hosted here, their fence.
+    /// Iterates over the shard's workers with their status and, if they are hosted here, their fencing token.
     pub fn workers(&self) -> impl Iterator<Item = (&NodeId, NodeStatus, Option<Fence>)> {
         self.proxies
             .iter()
@@ -413,13 +414,14 @@ impl ShardCore {
         self.proxies.get(worker).map_or(Hosting::Unknown, Proxy::hosting)
     }
 
-    /// Returns the link, fence and generation to use for transfers, if this node hosts `worker`.
+    /// Returns the link, fencing token and generation to use for transfers, if this node hosts `worker`.
     #[must_use]
     pub fn serving(&self, worker: &NodeId) -> Option<(LinkNumber, Fence, Generation)> {
         self.proxies.get(worker)?.serving()
     }
 
-    /// Returns whether this shard follows the events of `task` in the given boot of `worker`.
+    /// Returns whether this shard tracks the events of `task` from the process of `worker` that has this
+    /// generation.
     #[must_use]
     pub fn follows(&self, worker: &NodeId, generation: Generation, task: &TaskId) -> bool {
         self.proxies.get(worker).is_some_and(|proxy| proxy.follows(generation, task))
@@ -514,7 +516,7 @@ impl ShardCore {
     pub fn handle_wanted(&mut self, now: Instant, by: &NodeId, wanted: &Wanted) {
         let worker = &wanted.worker;
         let Some(proxy) = self.proxies.get_mut(worker) else { return };
-        // If the request comes too early, the other node repeats it.
+        // If the rate limit does not allow the handover yet, the other node repeats its request.
         if self.moves.start(now, worker) {
             proxy.start_handover(now, self.owners.as_ref(), &mut self.effects);
         }

@@ -61,7 +61,8 @@ impl Moves {
         Some(worker)
     }
 
-    /// Returns whether `worker` is queued and the rate limit allows its handover now, ahead of its turn.
+    /// Returns whether `worker` is queued and the rate limit allows its handover now, regardless of its
+    /// position in the queue.
     pub(super) fn start(&mut self, now: Instant, worker: &NodeId) -> bool {
         let waits = self.waiting.contains(worker) || self.retrying.contains(worker);
         waits && self.pacer.start(now, self.in_flight.len())

@@ -17,7 +17,7 @@ const SESSION_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 pub(super) struct Timers {
     order: BTreeSet<(Instant, NodeId)>,
     by_worker: BTreeMap<NodeId, Instant>,
-    /// The origin of the grid on which heartbeat checks are scheduled.
+    /// The reference time for heartbeat checks, which run at multiples of `SESSION_CHECK_INTERVAL` after it.
     checks_since: Option<Instant>,
 }
 
@@ -43,8 +43,8 @@ impl Timers {
 
     /// Rounds `at` up to the time of the next batched heartbeat check.
     pub(super) fn next_check(&mut self, at: Instant) -> Instant {
-        // A new session has a later first check than an established one, so a subsequent `at` may precede the
-        // origin.
+        // A new session has a later first check than an established one, so a later call may pass an `at`
+        // before the reference time.
         let since = self.checks_since.map_or(at, |since| since.min(at));
         self.checks_since = Some(since);
         let checks =

@@ -22,8 +22,8 @@ pub(super) struct DrainHandler {
 }
 
 impl DrainHandler {
-    /// Must be called before the worker's driver runs: a stored drain becomes the driver's first input, ahead of any link, so no
-    /// control node ever sees the worker ready.
+    /// Creates the handler and restores a stored drain. Call this before the worker's driver runs. The drain
+    /// is then the driver's first input, ahead of any link, so no control node ever sees the worker as ready.
     pub(super) fn new(inbox: &mpsc::Sender<Input>, store: Option<Arc<dyn DrainStore>>) -> Self {
         if store.as_ref().is_some_and(|store| store.is_drained()) {
             let standby =
@@ -50,7 +50,8 @@ impl DrainHandler {
         self.operate(Operation::Ready).await
     }
 
-    /// Sets the labels, but keeps the drain's label: control nodes replace all labels whenever a worker attaches.
+    /// Sets the labels but keeps the drain's label, because control nodes replace all labels whenever a
+    /// worker attaches.
     async fn set_labels(&self, mut labels: Labels) -> Option<OperationReply> {
         let _changing = self.changing.lock().await;
         let OperationReply::Info(NodeInfo { status, labels: before, .. }) =
@@ -67,7 +68,7 @@ impl DrainHandler {
                 }
                 Some(DrainKind::Persistent)
             }
-            // The label never claims that a drain is stored when it is not.
+            // The drain was not stored, so the label must not mark it as persistent.
             (_, Some(DrainKind::PersistRequested | DrainKind::Persistent), _) => {
                 Some(DrainKind::UntilRestart)
             }

@@ -36,8 +36,8 @@ pub(super) struct PendingRequests {
 
 // Each `register_…` method returns whether the request may be sent.
 impl PendingRequests {
-    /// Registers a forwarded call. The absolute deadline is passed separately because the message holds only
-    /// the remaining time, which would restart the wait for a call that is forwarded again after its
+    /// Registers a forwarded call. The absolute deadline is passed separately, because the message holds only
+    /// the remaining time. Using that would restart the wait for a call that is forwarded again after its
     /// deadline.
     pub(super) fn register_call(
         &mut self,

@@ -28,8 +28,8 @@ const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the target may take to respond through one relay.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How many relays one search tries for each target. The next search tries the next ones, so that a dead node costs a large cluster
-/// little until it is declared down.
+/// How many relays one search tries for each target. The limit keeps a dead target cheap for a large cluster
+/// until it is declared down. The next search tries the next relays.
 const TRIES_MAX: usize = 3;
 
 /// An allocator of relayed link numbers. It counts down from the top of the range, which the numbers of
@@ -88,8 +88,9 @@ impl Carrier for RelayedLink {
     }
 }
 
-/// Opens a stream through a relay, and waits for the target's boot and wire version. Until the target has answered, no call is sent:
-/// calls to a dead node must fail as not executed, rather than with an unknown outcome.
+/// Opens a stream through a relay, and waits for the target's identity and wire version. No call is sent
+/// until the target has answered, because calls to a dead node must fail as not executed rather than with an
+/// unknown outcome.
 async fn open(via: &dyn Carrier, target: &NodeId, lane: Lane) -> Result<(Stream, Boot, u16), CarrierLost> {
     let mut stream = via.open(lane).await?;
     stream.sink.send(&[RelayHeader::To(target.clone()).to_frame()]).await?;

@@ -180,8 +180,8 @@ impl Streams {
         state.waiting_bytes += frame.body.len();
         state.waiting.push(frame);
         let keeps_up = state.waiting_bytes <= WAITING_BYTES_MAX;
-        // If frames were already queued, the lane is already listed or is flushed when the current write
-        // completes.
+        // If frames were already queued, the lane is either in `unwritten` already or will be flushed when
+        // the current write completes.
         if state.waiting.len() == 1 && state.sink.is_some() {
             self.unwritten.push((link, lane));
         }

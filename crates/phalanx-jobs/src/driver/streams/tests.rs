@@ -119,7 +119,8 @@ async fn reopened_lane_sends_opening_on_its_new_stream() {
     streams.add_link(Arc::new(carrier));
     assert!(streams.push(LINK, Lane::Control, frame(7)));
     settle(&mut streams).await;
-    // The peer ends the stream during a write, and the lane is then reopened.
+    // The peer ends the stream during a write, and the lane is then reopened. Each frame must go to the
+    // stream that it was queued for.
     first_ends.notify_one();
     settle(&mut streams).await;
     assert!(streams.push(LINK, Lane::Control, frame(8)));

@@ -301,7 +301,7 @@ impl Driver {
         loop {
             if let Some(transmit) = self.core.poll_transmit() {
                 if !self.streams.push(transmit.link, transmit.lane, transmit.frame) {
-                    self.close_link(transmit.link, "the control node does not read");
+                    self.close_link(transmit.link, "the control node is not reading its stream");
                 }
             } else if let Some(event) = self.core.poll_event() {
                 self.handle_event(event);
@@ -384,11 +384,11 @@ impl Driver {
     }
 }
 
-// The part of the worker's driver that hands new and kept tasks to their handlers, together with their stop
-// grace.
+// The part of the worker's driver that hands new tasks, and tasks that survived a restart, to their handlers.
+// It also passes on each task's stop grace period.
 impl Driver {
-    /// Resumes the tasks that survived earlier boots. Runs before any call is served, so callers always find
-    /// them.
+    /// Resumes the tasks that survived a restart of the worker. Runs before any call is served, so callers
+    /// always find them.
     pub(super) async fn resume_kept_tasks(&mut self) {
         let kept = collect_kept_tasks(&self.jobs, self.spawn.as_ref()).await;
         self.tasks.keep_only(kept.iter().map(|kept| kept.id.clone()).collect()).await;
@@ -415,7 +415,7 @@ impl Driver {
         let on_disconnect = self.core.on_disconnect(&task).unwrap_or_default();
         let scope = self.tasks.spans.begin(&mut self.core, &task.0, "start", Some(class));
         self.tasks.begin(job, on_disconnect, scope, new);
-        // The grace may have arrived while the task waited for an earlier attempt to end.
+        // The stop grace period may have been set while the task waited for an earlier attempt to end.
         self.tasks.set_stop_grace(&task, self.core.stop_grace(&task));
     }
 

@@ -27,8 +27,8 @@ pub(super) struct PinnedInputs {
 pub(super) struct PinnedInput {
     inputs: PinnedInputs,
     task: TaskId,
-    /// The number that identifies the pin. `None` for a task kept from an earlier boot, which has already
-    /// claimed its input.
+    /// The ID under which the input was pinned. `None` for a task that survived a worker restart, which has
+    /// already claimed its input.
     number: Option<u128>,
 }
 
@@ -47,7 +47,7 @@ impl PinnedInputs {
         self.store.report(counts);
     }
 
-    /// Returns the task's pinned input, if it may have one, and strips the pin's number from the end of
+    /// Returns the task's pinned input, if it may have one, and strips that input's ID from the end of
     /// `body`.
     pub(super) fn find(&self, task: &TaskId, is_kept: bool, body: &mut Bytes) -> Option<PinnedInput> {
         let number = match split(body) {
@@ -61,7 +61,8 @@ impl PinnedInputs {
         Some(PinnedInput { inputs: self.clone(), task: task.clone(), number })
     }
 
-    /// Releases the pinned inputs of all tasks except `tasks`. Called at startup with the kept tasks.
+    /// Releases the pinned inputs of all tasks except `tasks`. Called at startup with the tasks that survived
+    /// the restart.
     pub(super) async fn keep_only(&self, tasks: BTreeSet<TaskId>) {
         let store = self.store.clone();
         // If the store panics, leftover pins waste disk space but harm no task.
@@ -74,8 +75,8 @@ impl PinnedInput {
     ///
     /// # Errors
     ///
-    /// Returns the task's end if the input cannot be claimed, usually because the pin expired while the task
-    /// waited.
+    /// Returns the outcome to end the task with if the input cannot be claimed, usually because its
+    /// reservation expired while the task waited.
     pub(super) async fn claim(&self) -> Result<Option<PathBuf>, TaskEnd> {
         let Self { inputs, task, number } = self;
         let (store, task_id, number) = (inputs.store.clone(), task.clone(), *number);

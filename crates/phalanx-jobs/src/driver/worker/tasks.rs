@@ -23,12 +23,12 @@ use crate::spans::Scope;
 use crate::transfer::{OutgoingTransfer, TRANSFERS_WAITING_MAX, Transfer};
 use crate::wire::{Instance, OnDisconnect, TaskId};
 
-/// A task to start, or a kept task to resume.
+/// A task to start, or to resume after a worker restart.
 pub(super) struct NewTask {
     pub(super) task: TaskId,
     pub(super) instance: Option<Instance>,
     pub(super) body: Bytes,
-    /// Whether the task was started by an earlier boot of the worker.
+    /// Whether the task was started before the worker last restarted.
     pub(super) kept: bool,
 }
 
@@ -64,7 +64,8 @@ impl RunningTasks {
         Self { slots: BTreeMap::new(), spans, answers, spawn, pinned_inputs, lease: None }
     }
 
-    /// Releases the pinned inputs of all tasks except `tasks`. Called at startup with the kept tasks.
+    /// Releases the pinned inputs of all tasks except `tasks`. Called at startup with the tasks that survived
+    /// the restart.
     pub(super) async fn keep_only(&self, tasks: BTreeSet<TaskId>) {
         if let Some(pinned_inputs) = &self.pinned_inputs {
             pinned_inputs.keep_only(tasks).await;

@@ -52,9 +52,9 @@ const DIALS_MAX: usize = 3;
 
 /// How long a dialled control node has to respond before the next one is dialled as well.
 ///
-/// Any node that is reached either claims the worker or redirects it. When thousands of workers connect at
-/// once, as after a control node fails, each therefore costs one or two handshakes rather than one per
-/// control node.
+/// One response is enough, because any node that is reached either claims the worker or redirects it. With
+/// this delay, each worker costs one or two handshakes rather than one per control node. That matters when
+/// thousands connect at once, as after a control node fails.
 const STAGGER: Duration = Duration::from_secs(2);
 
 /// The maximum number of discovered addresses to keep. Each round tries all of them.
@@ -202,8 +202,8 @@ impl Finder {
         self.linked.remove(node);
     }
 
-    /// Records whether a dial in progress has had a response. If so, the search waits for it. `false` means
-    /// that the attempt failed after all and the target's next address is being tried.
+    /// Records whether a dial in progress has had a response. If so, the search waits for that dial. `false`
+    /// means that the attempt failed after all and the target's next address is being tried.
     pub fn handle_answered(&mut self, target: &Target, is_answered: bool) {
         if let Some(dialling) = self.dialling.iter_mut().find(|dialling| dialling.target == *target) {
             dialling.is_answered = is_answered;
@@ -219,7 +219,7 @@ impl Finder {
         self.dialling.retain(|dialling| dialling.target != *target);
         self.staggered_until = None;
         if outcome != Dialled::Failed {
-            // This round is over. The link itself may be reported after the dial's outcome.
+            // End the round now, because the new link may be reported only after the dial's outcome.
             self.is_reached = true;
             let delay = if outcome == Dialled::Busy { self.backoff(now) } else { self.config.attach_timeout };
             self.next_round_at = self.unowned_since.map(|_| now + delay);
@@ -239,9 +239,9 @@ impl Finder {
         self.failed.drain(..surplus);
     }
 
-    /// Returns the owner that the worker was redirected to if it is unreachable, so that the linked control
-    /// node can be informed. The owner is returned again after each further redirect to it and each further
-    /// failed dial.
+    /// Returns the owner that the worker was redirected to, if the worker cannot reach it. The caller reports
+    /// this to the linked control node. The owner is returned again after each further redirect to it and
+    /// each further failed dial.
     pub fn poll_out_of_reach(&mut self) -> Option<NodeId> {
         self.reach.poll_unreachable().filter(|_| self.unowned_since.is_some())
     }

@@ -104,8 +104,8 @@ fn control_nodes_that_share_an_address_are_all_dialled() {
         Standby { node: id(name), addresses }
     };
     let (first, second, third) = (Some("a".to_owned()), Some("b".to_owned()), Some("c".to_owned()));
-    // First each node is behind its own router with the same private address. Then all are behind one virtual
-    // address.
+    // Two cases: each node is behind its own router with the same private address, or all nodes are behind
+    // one virtual address.
     let ports: [[&[u16]; 3]; 2] = [[&[1, 9], &[2, 9], &[3, 9]], [&[9], &[9], &[9]]];
     for [a, b, c] in ports {
         let now = Instant::now();

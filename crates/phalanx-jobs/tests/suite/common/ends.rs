@@ -151,8 +151,8 @@ impl TaskLifecycles {
     pub(crate) fn record_end(&mut self, task: &TaskId, end: &EndSummary) {
         assert!(self.running.remove(task), "{task} ended without being reported as started");
         if let Some(before) = self.ended.insert(task.clone(), end.clone()) {
-            // An end can be reported again after a move. If the worker restarts first, the task is reported
-            // as lost instead.
+            // An end can be reported again after a move, with the same outcome. If the worker restarts first,
+            // the task is reported as lost instead.
             assert!(
                 before == *end || *end == EndSummary::Lost,
                 "the outcome of {task} changed from {before} to {end}"

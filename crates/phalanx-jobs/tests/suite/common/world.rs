@@ -555,8 +555,8 @@ impl World {
                 control.replies.push((id, outcome));
             }
             ControlEvent::Handle(batch) if batch.generation != self.worker.boot.generation => {
-                // For a worker boot that has ended, the handler gets a gap and the task's end, and nothing is
-                // acknowledged.
+                // If the worker has restarted, the handler of an old task gets a gap and a `Lost` end, and
+                // nothing is acknowledged.
                 let [(first, EventBody::Gap { .. }), (_, EventBody::Ended(TaskEnd::Lost))] =
                     &batch.entries[..]
                 else {
