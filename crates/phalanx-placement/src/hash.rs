@@ -1,9 +1,10 @@
 //! The hash function of placement, and the canonical encoding of its inputs.
 //!
 //! Every node must compute the same owners, on every machine and with every version of the standard library.
-//! The hash is therefore SipHash-1-3 with a fixed key, over byte strings that are defined here. It never uses
-//! the `Hash` of a tuple or a string, which the standard library may change. It always makes a single
-//! [`Hasher::write`], because a hasher may treat two short writes differently from one long one.
+//! The hash is therefore SipHash-1-3 with a fixed key, over byte strings that are defined here. This module
+//! never uses the `Hash` of a tuple or a string, which the standard library may change. Each input is hashed
+//! with a single [`Hasher::write`], because a hasher may treat two short writes differently from one long
+//! one.
 
 use std::hash::{BuildHasher, Hash, Hasher};
 
@@ -91,7 +92,8 @@ pub(crate) fn rank(partition: Partition, node: &NodeId) -> u64 {
     SipHasher13::new_with_key(KEY).hash(&buffer[..3 + id.len()])
 }
 
-/// Returns a worker's pseudo-random number for one choice, determined by the seed.
+/// Returns a worker's pseudo-random number for one scheduling decision. The same seed and worker give the
+/// same number.
 ///
 /// Hashed bytes: 4, the seed (8 bytes, little-endian), the worker's ID.
 pub(crate) fn draw(seed: u64, worker: &NodeId) -> u64 {

@@ -8,8 +8,8 @@ use std::time::Duration;
 use phalanx_base::Usage;
 use serde::{Deserialize, Serialize};
 
-/// A measure of a worker's utilization: those of Akka's adaptive load balancing (heap, cpu, load, mix), plus
-/// the disk.
+/// A measure of a worker's utilization. The choices are those of Akka's adaptive load balancing (heap, cpu,
+/// load, mix), plus disk usage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub enum Metric {
     /// Memory usage, or heap usage in a runtime that manages its own heap.

@@ -43,8 +43,9 @@ struct Table {
 }
 
 impl Placement {
-    /// The maximum number of control nodes that own partitions. In a larger roster, those with the lowest IDs
-    /// do. The limit is twice the supported 128, and bounds a placement's time and memory.
+    /// The maximum number of control nodes that own partitions. In a larger roster, only the nodes with the
+    /// lowest IDs own partitions. The limit is twice the supported 128 nodes, and bounds the time and memory
+    /// needed to compute a placement.
     pub const NODES_MAX: usize = 256;
 
     /// Computes the placement for a roster.
@@ -61,10 +62,10 @@ impl Placement {
         Self::build(roster, false)
     }
 
-    /// Computes the same owners as [`compute`](Self::compute), but each first standby is the partition's most
-    /// likely owner after the current one leaves the roster, regardless of zone. A worker whose owner dies
-    /// therefore moves once, and not again when the ring changes. The second standby is in another zone where
-    /// possible.
+    /// Computes the same owners as [`compute`](Self::compute), but chooses the standbys differently. The
+    /// first standby is the node most likely to own the partition once the current owner leaves the roster,
+    /// regardless of zone. A worker whose owner dies therefore moves once, and not again when the ring
+    /// changes. The second standby is in another zone where possible.
     ///
     /// All control nodes of a cluster must compute standbys with the same function.
     #[must_use]

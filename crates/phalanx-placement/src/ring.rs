@@ -9,14 +9,16 @@ use phalanx_base::{NodeId, Partition};
 
 use crate::hash::{Lookup, Point, RingHash, rank};
 
-/// The number of ring points per unit of a control node's weight. Shares then vary by about 4 % (1/√512), so
-/// the cap on shares rejects and moves few partitions.
+/// The number of ring points per unit of a control node's weight. With this many points, the nodes' shares of
+/// the partitions vary by about 4 % (1/√512), so the cap on shares redirects few partitions.
 const POINTS_PER_WEIGHT: u32 = 512;
 
-/// The maximum number of ring positions that one search probes. In a search for an owner, the nodes below
-/// their cap have at least 1/11 of the weight (a full node has 1.1 times its share), and so of the ring, ±4
-/// %. At worst about one search in 400 fails, and usually the first probe succeeds. A search for a standby
-/// may accept only one node of many; the limit then bounds the work.
+/// The maximum number of ring positions that one search probes.
+///
+/// A search for an owner usually succeeds at the first probe. A full node owns 1.1 times its fair share, so
+/// the nodes below their cap have at least 1/11 of the weight, and therefore of the ring (±4 %). Even then,
+/// only about one search in 400 fails. In a search for a standby, only one of many nodes may be acceptable,
+/// and the limit then bounds the work.
 const ATTEMPTS_MAX: u32 = 64;
 
 /// Returns all points of these nodes on the ring.

@@ -41,8 +41,8 @@ impl Zones {
         self.zone[usize::from(node)]
     }
 
-    /// Returns the strictest rule that some remaining node meets, or `None` if every node is taken. Knowing
-    /// this in advance avoids searches that cannot succeed.
+    /// Returns the strictest rule that some remaining node meets, or `None` if every node is taken. Choosing
+    /// the rule before the ring search avoids searches that cannot succeed.
     pub(crate) fn strictest_rule(&self, taken: &[u16]) -> Option<Rule> {
         let owner_zone = self.zone_of(*taken.first()?);
         let mut taken_zones: Vec<usize> = taken.iter().map(|node| self.zone_of(*node)).collect();

@@ -28,7 +28,8 @@ use crate::world::{Running, World};
 /// Interval between checks of a condition that is being waited for.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Length in seconds of the alternating phases in which the built-in workload makes changes and makes none.
+/// Length in seconds of one phase of the built-in workload, which alternates between a phase with changes and
+/// an idle phase.
 const IDLE_PHASE_S: u64 = 45;
 
 /// Time after the last fault within which all control nodes must agree on the membership.
@@ -38,7 +39,7 @@ const VIEWS_AGREE_WITHIN: Duration = Duration::from_secs(30);
 const PROXIES_WITHIN: Duration = Duration::from_secs(60);
 
 /// Time after the last fault within which every worker must be hosted by the owner that the ring assigns.
-/// Includes the settle time and the moves that follow it.
+/// Includes the time for the roster to settle and the worker moves that follow.
 const AT_OWNER_WITHIN: Duration = Duration::from_secs(90);
 
 /// Time within which all control nodes must agree on subscriptions and retained messages, counted from when
@@ -64,7 +65,7 @@ pub struct Cluster {
 
 impl Cluster {
     pub(crate) fn new(world: Arc<World>, sim: &Sim) -> Self {
-        // Numbers below 2^32 are reserved for the episodes of the fault schedule.
+        // Numbers below 2^32 are reserved for identifying the scheduled faults.
         Self {
             world,
             operators: Arc::default(),
@@ -124,7 +125,7 @@ impl Cluster {
         self.elapsed().as_secs() % (2 * IDLE_PHASE_S) >= IDLE_PHASE_S
     }
 
-    /// Returns whether this boot of a node is still running.
+    /// Returns whether this boot (process incarnation) of a node is still running.
     pub(crate) fn is_running(&self, boot: &Boot) -> bool {
         self.world.process(boot.node.as_str()).is_some_and(|process| process.boot == *boot)
     }
@@ -283,8 +284,6 @@ impl Cluster {
         }
     }
 }
-
-// Stops and restarts a whole cluster.
 
 /// Time within which a change that a control node accepted is persisted on at least one control node, given a
 /// writable disk.

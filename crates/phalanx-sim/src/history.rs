@@ -42,14 +42,14 @@ pub enum End {
 pub enum Entry {
     /// A node started.
     Started {
-        /// The boot that started.
+        /// The node and generation of the process that started.
         boot: Boot,
         /// Whether the node is a control node.
         is_control: bool,
     },
     /// A node's process ended.
     Stopped {
-        /// The boot that ended.
+        /// The node and generation of the process that ended.
         boot: Boot,
         /// Whether the process was killed instead of shutting down gracefully.
         killed: bool,
@@ -66,7 +66,7 @@ pub enum Entry {
         worker: Boot,
         /// The worker's new owner.
         control: Boot,
-        /// The fence that the worker issued to the new owner.
+        /// The fencing token that the worker issued to the new owner.
         fence: Fence,
         /// Whether the previous owner handed the worker over.
         given: bool,
@@ -78,11 +78,11 @@ pub enum Entry {
     },
     /// A worker started to execute a call.
     Begun {
-        /// The worker boot that the call was addressed to.
+        /// The worker and generation that the call was addressed to.
         worker: Boot,
         /// The ID of the call.
         call: CallId,
-        /// The fence that the call carried.
+        /// The fencing token that the call carried.
         fence: Fence,
     },
     /// A worker received the acknowledgement that a task's events were handled.
@@ -139,7 +139,7 @@ pub enum Entry {
         /// The event's sequence number, starting at 1.
         sequence: u64,
     },
-    /// An event handler processed an event, a gap, or the end of a task.
+    /// An event handler processed an event, a gap (a range of lost events), or the end of a task.
     Handled {
         /// The control node on which the event handler runs.
         at: Boot,
@@ -153,7 +153,7 @@ pub enum Entry {
         after: u64,
         /// Whether the handler processed the end of the task.
         ends: bool,
-        /// Whether the sequence numbers are a gap of lost events.
+        /// Whether `sequences` is a range of lost events.
         gap: bool,
     },
     /// A caller learned how a task ended.
@@ -163,7 +163,7 @@ pub enum Entry {
         /// The task's outcome as text. Must be the same each time it is recorded for a task.
         how: String,
     },
-    /// A receiver got a transfer to its end.
+    /// A receiver read a transfer to its end.
     Received {
         /// The number that the sender gave the transfer.
         number: u64,
@@ -335,8 +335,8 @@ impl Observer for Recorder {
                 Entry::Granted { worker: worker.clone(), control: control.clone(), fence, given }
             }
             Observation::Orphaned { worker } => Entry::Orphaned { worker: worker.clone() },
-            // Record the boot that the call was addressed to. If a different boot runs the call, the checker
-            // finds that the addressed boot holds no fence.
+            // Record the worker generation that the call was addressed to. If another generation runs the
+            // call, the checker reports that the addressed one has no current fencing token.
             Observation::Begun { worker, call, generation, fence } => {
                 let worker = Boot { node: worker.node.clone(), generation };
                 Entry::Begun { worker, call: call.clone(), fence }

@@ -10,7 +10,7 @@ use crate::properties::Counts;
 /// The environment variable that selects a single seed to replay.
 pub const SEED: &str = "PHALANX_SIM_SEED";
 
-/// The environment variable that restricts a run to some episodes of its schedule, given as comma-separated
+/// The environment variable that restricts a run to some of its scheduled faults, given as comma-separated
 /// numbers.
 pub const ONLY: &str = "PHALANX_SIM_ONLY";
 
@@ -25,7 +25,7 @@ pub struct Report {
     pub simulated: Duration,
     /// The simulation's options, formatted as text.
     pub options: String,
-    /// The injected episodes in order of their start, each with its number in the schedule.
+    /// The injected faults in order of their start, each with its number in the schedule.
     pub episodes: Vec<(usize, Episode)>,
     /// The property violations that were detected.
     pub violations: Vec<Violation>,
@@ -44,7 +44,7 @@ impl Report {
         self.violations.is_empty() && self.failed.is_none()
     }
 
-    /// Returns the number of injected episodes of each fault class.
+    /// Returns the number of injected faults of each class.
     #[must_use]
     pub fn classes(&self) -> BTreeMap<Class, usize> {
         let mut classes = BTreeMap::new();

@@ -102,7 +102,7 @@ pub(crate) fn disagreement(world: &World) -> Option<String> {
 }
 
 /// Describes a problem with the workers' proxies, if there is one. Each worker must have exactly one serving
-/// proxy, and optionally that proxy must be on the owner that the ring assigns.
+/// proxy. If `at_owner` is set, that proxy must be on the owner that the ring assigns.
 pub(crate) async fn misplaced(world: &World, at_owner: bool) -> Option<String> {
     let mut hosts: BTreeMap<NodeId, Vec<NodeId>> = BTreeMap::new();
     for (process, control) in world.controls() {

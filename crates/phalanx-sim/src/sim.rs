@@ -159,8 +159,9 @@ impl Sim {
         self
     }
 
-    /// Like [`supervised`](Self::supervised), and an operator also runs finite jobs and rolling updates to an unhealthy version, while
-    /// workers are cut off. This checks that a success is final and that an update stays within `max_parallel`.
+    /// Like [`supervised`](Self::supervised), but adds a simulated operator that runs finite jobs and rolling
+    /// updates to an unhealthy version while workers are cut off. This checks that a success is final and
+    /// that an update stays within `max_parallel`.
     pub fn job_lifecycles(mut self) -> Self {
         self.has_lifecycles = true;
         self.supervised()
@@ -254,8 +255,6 @@ impl Sim {
     }
 }
 
-// Runs a simulation for each of its seeds, deterministically.
-
 /// Length of the quiet period, in which the cluster is observed after the last fault.
 const QUIET_TIME: Duration = Duration::from_secs(120);
 
@@ -292,8 +291,8 @@ impl Sim {
         }
     }
 
-    /// Runs one seed and returns its report. If `PHALANX_SIM_ONLY` is set, injects only the episodes that it
-    /// lists.
+    /// Runs one seed and returns its report. If `PHALANX_SIM_ONLY` is set, injects only the scheduled faults
+    /// that the variable lists.
     pub fn run_seed<F>(&self, seed: u64, scenario: impl Fn(Cluster) -> F) -> Report
     where
         F: Future<Output = ()>,
@@ -303,7 +302,7 @@ impl Sim {
         self.run_only(seed, only.as_ref(), &scenario)
     }
 
-    /// Runs one seed with the episodes listed in `only`, or with all episodes if it is `None`.
+    /// Runs one seed with the scheduled faults listed in `only`, or with all of them if `only` is `None`.
     fn run_only<F>(
         &self,
         seed: u64,
@@ -408,8 +407,8 @@ impl Sim {
         }
     }
 
-    /// Minimizes the fault schedule of a failed run by removing episodes as long as the same property is
-    /// still violated. Returns the report of the smallest failing run that it found.
+    /// Minimizes the fault schedule of a failed run by removing faults as long as the same property is still
+    /// violated. Returns the report of the smallest failing run found.
     pub fn shrink<F>(&self, failed: &Report, scenario: &impl Fn(Cluster) -> F) -> Report
     where
         F: Future<Output = ()>,

@@ -6,12 +6,12 @@ use phalanx_base::Boot;
 /// An event in the life of a topic message or a subscriber.
 ///
 /// The simulator records these entries for its built-in publishers and subscribers. Record them with
-/// [`History::record_topic`](crate::History::record_topic) to have the topic properties checked for your own.
-/// Take all numbers from [`Cluster::number`](crate::Cluster::number).
+/// [`History::record_topic`](crate::History::record_topic) to have the topic properties checked for your own
+/// clients. Take all numbers from [`Cluster::number`](crate::Cluster::number).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TopicEntry {
-    /// A subscriber receives the messages that match a filter from now on.
+    /// A subscription started: from now on, the subscriber receives the messages that match the filter.
     Subscribed {
         /// The number that identifies the subscription.
         subscriber: u64,
@@ -23,7 +23,7 @@ pub enum TopicEntry {
         /// learns of it before deciding which messages to forward.
         known_by: Vec<Boot>,
     },
-    /// A subscription ended. Record every message that it received before this entry.
+    /// A subscription ended. Before recording this entry, record every message that the subscriber received.
     Unsubscribed {
         /// The number of the subscription that ended.
         subscriber: u64,
@@ -39,8 +39,8 @@ pub enum TopicEntry {
         /// The topic of the message.
         topic: TopicName,
     },
-    /// A publisher received the acknowledgement that its message reached the subscribers. Record every
-    /// message that they received before this entry.
+    /// A publisher received the acknowledgement that its message reached the subscribers. Before recording
+    /// this entry, record every message that the subscribers received.
     Confirmed {
         /// The number of the acknowledged message.
         number: u64,

@@ -26,7 +26,7 @@ pub enum Action {
         tag: Tag,
         /// The worker to start the task on.
         node: NodeId,
-        /// The worker's generation. Any other boot of the worker must not start the task.
+        /// The worker's generation. A worker process of any other generation must not start the task.
         generation: Generation,
         /// The job class of the task.
         class: Class,

@@ -9,19 +9,20 @@ use std::time::{Duration, Instant};
 
 use phalanx_placement::Class;
 
-/// How long a start or an end is counted while no report reflects it. This exceeds a worker's longest delay
-/// in reporting a changed task count.
+/// How long a start or an end is counted locally while no worker report reflects it. This exceeds a worker's
+/// longest delay in reporting a changed task count.
 const UNSEEN_MAX: Duration = Duration::from_secs(7);
 
-/// The delay before another task is tried on a full worker, whose tasks may belong to other classes by then.
+/// The delay before another task is tried on a full worker. By then, the worker's tasks may belong to other
+/// job classes.
 const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The delay before further tasks are tried after a full worker accepted the last ones, and the maximum
-/// number tried at once.
+/// The delay before more tasks are tried on a worker that was considered full but accepted the last ones. At
+/// most `PROBES_MAX` are tried at once.
 const RAMP_UP_INTERVAL: Duration = Duration::from_secs(2);
 const PROBES_MAX: u32 = 8;
 
-/// The estimated task count and limits of one boot of a worker.
+/// The estimated task count and task limits of one worker process.
 #[derive(Debug, Default)]
 pub(crate) struct Capacity {
     reported: u32,
@@ -39,7 +40,8 @@ pub(crate) struct Capacity {
 struct Limit {
     /// The total task count, across all classes, at which the worker refused this class.
     at: u32,
-    /// The number of extra tasks that may be tried now, when that was set, and the number to try next.
+    /// The number of tasks that may be tried now beyond the limit. `since` is when this number was set, and
+    /// `next` is the number to try next time.
     probes: u32,
     since: Instant,
     next: u32,
@@ -80,8 +82,8 @@ impl Capacity {
 
     /// Records that the worker refused a task of `class` because it is full.
     pub(crate) fn refuse(&mut self, now: Instant, class: &Class) {
-        // If a report has already cancelled this start's count, that report reflected another supervisor's
-        // task.
+        // Undo the local count of the refused start. If a report has already cleared that count, there is
+        // nothing to undo: the report showed another supervisor's task.
         if let Some(unseen) =
             [&mut self.unseen, &mut self.unseen_before].into_iter().find(|unseen| **unseen > 0)
         {
@@ -184,7 +186,7 @@ mod tests {
         assert_eq!(capacity.full_at(&class()), Some(64), "only one probe is allowed");
         capacity.refuse(at(10), &class());
         assert_eq!(capacity.full_at(&class()), Some(64));
-        // The worker accepts the next probe, so more follow.
+        // The worker accepts the next task that is tried beyond its limit, so more are tried.
         capacity.handle_report(at(20), 64);
         capacity.count_start();
         capacity.handle_report(at(21), 65);
@@ -196,7 +198,8 @@ mod tests {
         assert_eq!(capacity.full_at(&class()), Some(65));
     }
 
-    /// Two starts are in flight when a report shows the tasks that another supervisor has started.
+    /// Two starts are in flight when a report shows tasks that another supervisor has started. When the two
+    /// starts are refused, the worker must still count as full.
     #[test]
     fn refused_starts_do_not_free_capacity() {
         let (mut capacity, now) = (Capacity::default(), start_time());

@@ -18,8 +18,8 @@ use crate::spec::JobSpec;
 use crate::state::InstanceState;
 use crate::text;
 
-/// How long to allow for a previous supervisor's last records, and for the response to its last start, to
-/// arrive.
+/// How long a new supervisor waits for the previous supervisor's last records, and for the response to its
+/// last start request.
 const INHERITED_GRACE: Duration = Duration::from_secs(20);
 
 /// The reason why an instance's attempt is being replaced by the next one.
@@ -34,7 +34,8 @@ pub(crate) enum Change {
 #[derive(Debug)]
 pub(crate) struct Instance {
     pub(crate) record: InstanceRecord,
-    /// The last revision that was handed to the driver, and the last one that is durable.
+    /// The last revision that was handed to the driver. `durable` is the last revision that the driver has
+    /// persisted.
     pub(crate) sent: u64,
     pub(crate) durable: u64,
     /// When this supervisor created or adopted the instance.
@@ -53,18 +54,19 @@ pub(crate) struct Instance {
     /// The end of the backoff. Until then, a `Pending` attempt is not started, and the worker of an `Unknown`
     /// one is not listed again.
     pub(crate) wait_until: Option<Instant>,
-    /// The number of consecutive refused starts, and the worker to avoid for the next start.
+    /// The number of consecutive refused starts. `avoided` is the worker to avoid for the next start.
     pub(crate) refusals: u32,
     pub(crate) avoided: Option<NodeId>,
-    /// Set if the last worker was full. From this time on, the backoff ends as soon as a worker has capacity.
+    /// Set if the last worker tried was full. From this instant on, the backoff ends early as soon as a
+    /// worker has capacity.
     pub(crate) capacity_retry_from: Option<Instant>,
     pub(crate) failures: Failures,
     /// Whether the worker has already seen this attempt or a later one.
     pub(crate) is_behind: bool,
-    /// Set while it is unknown whether the attempt runs. Any task listing with a higher sequence number
-    /// resolves that.
+    /// The last listing number at the time when it became unknown whether the attempt runs. Any task listing
+    /// with a higher number resolves the doubt.
     pub(crate) unresolved_since_listing: Option<u64>,
-    /// When the next stop request is due, and how many have been sent.
+    /// When the next stop request is due. `stops` is the number of stop requests sent so far.
     pub(crate) stop_at: Option<Instant>,
     pub(crate) stops: u32,
     pub(crate) change: Option<Change>,
@@ -140,8 +142,8 @@ impl Instance {
         self.is_inherited && now < self.since + INHERITED_GRACE
     }
 
-    /// Delays treating an unanswered start as missed while the previous supervisor may still be sending it.
-    /// Returns whether it was delayed.
+    /// Postpones treating an unanswered start request as lost, because the previous supervisor may still be
+    /// sending it. Returns whether the decision was postponed.
     pub(crate) fn await_inherited_start(&mut self, now: Instant) -> bool {
         let is_awaited = self.start_sent_at.is_none() && self.may_have_inherited_start(now);
         if is_awaited {
@@ -199,7 +201,7 @@ impl Instance {
     pub(crate) fn refuse(&mut self, reason: &str, spec: &JobSpec, context: &mut Context<'_>) {
         (self.refusals, self.avoided) = (self.refusals.saturating_add(1), self.node().cloned());
         if self.capacity_retry_from.is_some() {
-            // A full worker has not seen the attempt, so the same one waits for another worker.
+            // A full worker has not seen the attempt, so the same attempt can wait for another worker.
             self.unplace();
         } else {
             let end = End { reason: reason.to_owned(), ..End::new(EndKind::Failed) };
@@ -209,7 +211,7 @@ impl Instance {
     }
 
     /// Records that the worker has already seen this attempt or a later one, of which no record remains. A
-    /// task listing will show whether it is still running there.
+    /// task listing will show whether the task that the worker saw is still running.
     pub(crate) fn mark_superseded(&mut self, reason: &str, context: &mut Context<'_>) {
         self.is_behind = true;
         self.mark_unknown(context, reason);
@@ -218,8 +220,8 @@ impl Instance {
     /// Ends a superseded attempt after a listing has shown that the worker's earlier task is no longer
     /// running.
     ///
-    /// The next start jumps ahead in attempt numbers, to pass all earlier ones quickly. It keeps its number
-    /// during a short backoff first: another supervisor may have just started a later attempt, and that
+    /// The next start skips attempt numbers, to get past all earlier ones quickly. The number is raised only
+    /// after a short backoff, because another supervisor may have just started a later attempt, and that
     /// record must win when it arrives.
     pub(crate) fn end_superseded(&mut self, spec: &JobSpec, context: &mut Context<'_>) {
         self.avoided = self.node().cloned();
@@ -343,7 +345,8 @@ impl Instance {
 
 // Resolves conflicts between the local record of an instance and one that another supervisor wrote.
 impl Instance {
-    /// Returns whether `record` describes the same attempt on the same worker boot as the local record.
+    /// Returns whether `record` describes the same attempt, on the same worker and generation, as the local
+    /// record.
     pub(crate) fn is_same_run(&self, record: &InstanceRecord) -> bool {
         let is_same =
             |(own, other): (&Place, &Place)| (&own.node, own.generation) == (&other.node, other.generation);
@@ -352,8 +355,8 @@ impl Instance {
     }
 
     /// Keeps the local state despite a newer `record` of the same run, if that record only marks the attempt
-    /// as `Unknown` or has the same state. Both occur when another supervisor briefly had the job too.
-    /// Returns whether the local state was kept.
+    /// as `Unknown` or has the same state. Such records appear when another supervisor briefly had the job
+    /// too. Returns whether the local state was kept.
     pub(crate) fn keep_local_state(&mut self, record: &InstanceRecord) -> bool {
         let state = self.state();
         let is_known = state.is_live() && state != InstanceState::Unknown && self.is_same_run(record);
@@ -372,8 +375,8 @@ impl Instance {
         is_equal
     }
 
-    /// Persists the local record again if another supervisor has overwritten it with the losing `record`.
-    /// Otherwise, other nodes would read stale state until the next change.
+    /// Persists the local record again if another supervisor has overwritten it with `record`, which lost the
+    /// conflict with the local record. Otherwise, other nodes would read stale state until the next change.
     pub(crate) fn rewrite_if_overwritten(&mut self, record: &InstanceRecord) {
         // This supervisor's own earlier records are not conflicts.
         let is_conflict = record.revision == self.record.revision || record.state == InstanceState::Unknown;

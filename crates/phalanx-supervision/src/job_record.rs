@@ -28,7 +28,8 @@ pub struct JobRecord {
     /// The version of the spec that was supervised.
     pub(crate) version: u64,
     pub(crate) task: TaskIdentity,
-    /// The `stop-after` that the tasks of a known version were started with.
+    /// The `stop-after` value with which the tasks were started. Does not apply to tasks whose version is
+    /// unknown.
     pub(crate) stop_after: Option<Duration>,
     pub(crate) update: Option<UpdateState>,
     /// The last spec that was rolled out completely.
@@ -52,7 +53,8 @@ impl JobRecord {
     }
 }
 
-/// A task version with a hash of its content. Both sides of a network partition can give the same number to different tasks.
+/// A task version with a hash of its content. The hash is needed because the two sides of a network partition
+/// can give the same version number to different tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TaskIdentity {
     pub(crate) version: u64,

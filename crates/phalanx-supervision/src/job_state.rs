@@ -111,8 +111,8 @@ impl From<JobState> for JobStatus {
 }
 
 impl InstanceRecord {
-    /// Returns whether the job needs this instance. It does not need an index beyond its count, or a per-node
-    /// instance whose task was stopped on a worker that accepts no tasks.
+    /// Returns whether the job needs this instance. An instance is not needed if its index is beyond the
+    /// job's count, or if it is a per-node instance whose task was stopped on a worker that accepts no tasks.
     #[must_use]
     pub fn is_wanted(&self, spec: &JobSpec) -> bool {
         match (&self.instance, spec.count) {

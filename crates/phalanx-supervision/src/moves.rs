@@ -1,7 +1,8 @@
 //! Moves instances off workers that drain or no longer match the job, `max_parallel` at a time.
 //!
-//! The next attempt starts first, and the current one is [set aside](crate::job) until the next one is healthy. If two attempts must not
-//! overlap (`LostPolicy::StopAfter`, `RestartWhen::Never`), the current one stops first. Moves have their own slots, so that a drain does not
+//! The next attempt starts first, and the current one is [set aside](crate::job) until the next one is
+//! healthy. If two attempts must not overlap (`LostPolicy::StopAfter`, `RestartWhen::Never`), the current one
+//! stops first. Moves are counted against `max_parallel` separately from updates, so that a drain does not
 //! wait for a paused update.
 
 use phalanx_base::{Labels, planted};
@@ -32,7 +33,8 @@ pub(crate) fn advance(job: &mut Job, pass: &mut Pass<'_>) -> bool {
     }
     let may_overlap = job.may_overlap() && !planted!("drained-at-once");
     if !may_overlap {
-        // A new supervisor does not know which instances are moving, but it sees which are down.
+        // A new supervisor does not know which instances are moving, so count the instances that are down as
+        // moving.
         moving = moving.max(count_down(job, pass));
     }
     let mut needs_worker = false;
@@ -61,7 +63,7 @@ pub(crate) fn advance(job: &mut Job, pass: &mut Pass<'_>) -> bool {
     needs_worker
 }
 
-/// Frees the slots of completed moves. Returns the number of moves still in progress.
+/// Marks the moves that have finished as complete. Returns the number of moves still in progress.
 fn complete(job: &mut Job, pass: &mut Pass<'_>) -> usize {
     let is_moving = |(_, instance): &(&InstanceName, &Instance)| instance.change == Some(Change::Move);
     let (mut completed, mut moving) = (Vec::new(), 0);
@@ -99,13 +101,15 @@ fn must_leave(job: &Job, instance: &Instance, pass: &Pass<'_>) -> bool {
     let Some(node) = node.filter(|_| is_free) else { return false };
     let is_drained = is_draining(node) && job.spec.restart.when != RestartWhen::Never;
     if instance.is_outdated(&job.spec) {
-        // The update moves an instance that no longer matches. A drain may move it earlier, but only in its own version.
+        // If an outdated instance no longer matches its worker, the update moves it. A drain can move it
+        // earlier, but only if it can restart in its old version.
         return is_drained && job.stable_for(instance).is_some();
     }
     is_drained || !job.placement.may_stay_on(node)
 }
 
-/// Returns whether the attempt has run long enough to count as healthy, had it passed its health checks.
+/// Returns whether the attempt has run so long that it would count as healthy by now if it passed its health
+/// checks.
 fn is_health_overdue(job: &Job, instance: &Instance, pass: &Pass<'_>) -> bool {
     let needed = job.spec.update.healthy_after + HEALTH_PAUSE * 2;
     instance.running_since.is_some_and(|since| pass.now >= since + needed)

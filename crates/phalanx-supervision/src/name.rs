@@ -126,7 +126,7 @@ impl Attempt {
     /// The highest attempt number that is accepted from a worker. Real attempts never come close, and
     /// accepting `u64::MAX` would leave no number for the next one.
     pub(crate) const TRUSTED_MAX: Self = Self(1 << 48);
-    /// The cap on doubled attempt numbers.
+    /// The highest attempt number that doubling can reach.
     const DOUBLED_MAX: u64 = 1 << 32;
 
     /// Doubles the attempt number, up to 2^32, to skip attempts that the supervisor has no record of.

@@ -12,7 +12,7 @@ use crate::record::TaskName;
 pub struct NodeReport {
     /// The name of the worker.
     pub node: NodeId,
-    /// The generation of the worker's current boot.
+    /// The generation of the worker's current process.
     pub generation: Generation,
     /// The worker's status. Reporting `NotConnected` is equivalent to calling
     /// [`handle_node_lost`](crate::Supervisor::handle_node_lost).
@@ -30,7 +30,7 @@ pub struct NodeReport {
 /// The complete list of a worker's tagged tasks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Listing {
-    /// The generation of the worker boot that produced the list.
+    /// The generation of the worker process that produced the list.
     pub generation: Generation,
     /// The worker's tasks that have a tag.
     pub tasks: Vec<Found>,

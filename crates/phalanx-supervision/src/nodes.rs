@@ -22,7 +22,8 @@ pub const LISTINGS_IN_FLIGHT_MAX: usize = 64;
 pub const LISTING_RETRY: Duration = Duration::from_secs(5);
 
 /// The longest time that a new supervisor delays starts while it waits for the first listing of each worker
-/// with tasks. The records of those tasks may be lost, for example if all control nodes crashed at once.
+/// with tasks. The wait is needed because the records of those tasks may have been lost, for example if all
+/// control nodes crashed at once.
 const FIRST_LISTINGS_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
@@ -60,7 +61,8 @@ pub(crate) struct Nodes {
     table: BTreeMap<NodeId, Node>,
     /// The workers whose tasks need to be listed.
     to_list: BTreeSet<NodeId>,
-    /// The workers with tasks that have never been listed, and the deadline for waiting for them.
+    /// The workers with tasks that have never been listed. Starts wait for these listings until
+    /// `first_listings_deadline`.
     never_listed: BTreeSet<NodeId>,
     first_listings_deadline: Option<Instant>,
     /// The sequence number of the last listing that was requested.
@@ -89,13 +91,13 @@ impl Nodes {
         self.table.iter()
     }
 
-    /// Returns whether this boot of the worker is connected.
+    /// Returns whether the worker is connected and has this generation.
     pub(crate) fn is_connected(&self, node: &NodeId, generation: Generation) -> bool {
         self.node(node).is_some_and(|node| node.is_connected() && node.report.generation == generation)
     }
 
     /// Records a worker's report and returns what changed, or `None` if the table is full. A report from an
-    /// earlier boot is ignored.
+    /// earlier generation is ignored.
     pub(crate) fn report(&mut self, now: Instant, report: NodeReport) -> Option<Change> {
         let Some(node) = self.table.get_mut(&report.node) else {
             if self.table.len() >= NODES_MAX {

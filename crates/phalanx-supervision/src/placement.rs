@@ -2,7 +2,7 @@
 //! to the worker with the fewest instances of the job.
 //!
 //! Load reports lag task starts by seconds. Ranking by load alone would therefore send all instances to the
-//! worker that was least loaded, which only `Ranking::Pack` intends.
+//! worker that was least loaded, which is desirable only with `Ranking::Pack`.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -20,7 +20,8 @@ use crate::spec::JobSpec;
 /// The number of top-ranked workers among which the one with the fewest instances is chosen.
 const RANKED: usize = Preferences::RANKED_MAX;
 
-/// The largest differences in score and in task count at which two workers count as equally good.
+/// The largest difference in score at which two workers count as equally good. `NEAR_TASKS` is the same limit
+/// for their task counts.
 const NEAR_SCORE: f64 = 0.03;
 const NEAR_TASKS: u32 = 1;
 
@@ -87,8 +88,8 @@ impl PlacementRules {
         self.may_stay_on(node) && self.requirements.selector.matches(&node.report.labels)
     }
 
-    /// Returns whether a running instance may stay on the worker. Object affinity is ignored: a task keeps
-    /// its pinned input even if the worker has dropped the object.
+    /// Returns whether a running instance may stay on the worker. A required data object is ignored, because
+    /// a running task keeps its pinned input even if the worker has dropped the object.
     pub(crate) fn may_stay_on(&self, node: &Node) -> bool {
         let report = &node.report;
         let mut label_clauses =
@@ -136,9 +137,9 @@ impl PlacementRules {
         placed.map_err(|never| self.full(nodes).unwrap_or(Obstacle::Never(never)))
     }
 
-    /// Picks one of the two best workers with the fewest instances of the job. If they are about equal, the
-    /// choice is random, so that control nodes that place other jobs from the same reports do not all pick
-    /// the same worker.
+    /// Picks one of the two best workers among those with the fewest instances of the job. If the two are
+    /// about equal, the choice is random. Otherwise, control nodes that place other jobs from the same
+    /// reports would all pick the same worker.
     fn pick<'c>(
         &self,
         choice: &'c Choice<'_>,
@@ -162,7 +163,7 @@ impl PlacementRules {
             first.score.total() - second.score.total() <= NEAR_SCORE
                 && tasks(second) <= tasks(first).saturating_add(NEAR_TASKS)
         });
-        // `choose` has already used this value, so derive another.
+        // `choose` has already used `random`, so derive a new value from it.
         let is_second = mixed(random) % 2 == 1;
         &second.filter(|_| is_second).unwrap_or(first).node
     }

@@ -45,8 +45,9 @@ pub enum RestartWhen {
 
 /// Whether, when and how often an instance is restarted after its task ends on its own.
 ///
-/// The backoff after the n-th consecutive failure is `pause_initial × 2^(n - 1)`, at most `pause_max`, plus up to a quarter of
-/// jitter. It is reset by a success, and by an attempt that runs for longer than `window`. A success is restarted after `pause_initial`.
+/// The backoff after the n-th consecutive failure is `pause_initial × 2^(n - 1)`, at most `pause_max`, plus
+/// up to 25% of jitter. The backoff is reset by a success, and by an attempt that runs for longer than
+/// `window`. A task that succeeded is restarted after `pause_initial`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestartPolicy {
     /// The outcomes that cause a restart.
@@ -113,7 +114,7 @@ pub enum LostPolicy {
 
 impl LostPolicy {
     /// Returns the duration of [`StopAfter`](Self::StopAfter), or `None` for other policies. A task receives
-    /// it at start, so changing it replaces the running tasks.
+    /// this duration when it starts, so changing it replaces the running tasks.
     #[must_use]
     pub fn stop_after(self) -> Option<Duration> {
         match self {
@@ -145,8 +146,8 @@ pub struct UpdatePolicy {
 }
 
 impl Default for UpdatePolicy {
-    /// Replaces one instance at a time, which counts as healthy after 10 s. The progress deadline is ten
-    /// minutes.
+    /// Replaces one instance at a time. A new instance counts as healthy after 10 s, and the progress
+    /// deadline is ten minutes.
     fn default() -> Self {
         Self {
             max_parallel: 1,

@@ -18,7 +18,7 @@ pub struct TaskName(pub Bytes);
 pub struct Place {
     /// The worker that the attempt was placed on.
     pub node: NodeId,
-    /// The generation of the worker boot in which the attempt was started or last found.
+    /// The generation of the worker process in which the attempt was started or last found.
     pub generation: Generation,
     /// The worker's name for the task, once the worker has reported it.
     pub task: Option<TaskName>,
@@ -38,8 +38,8 @@ pub struct EndedAttempt {
     /// Whether the supervisor ended the attempt: to scale down, update or move it, or because the job was
     /// stopped.
     pub was_asked: bool,
-    /// Whether the restart policy counts this end. It does not count attempts that were stopped on request,
-    /// refused, or lost with their worker.
+    /// Whether this end counts for the restart policy. Attempts that were stopped on request, refused, or
+    /// lost with their worker do not count.
     pub counts: bool,
     /// Whether the task may still be running on its worker. Cleared when a listing lacks the task or the
     /// worker is removed.

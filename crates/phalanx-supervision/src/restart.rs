@@ -111,8 +111,8 @@ impl Instance {
     }
 
     /// Records that the task was stopped from outside or died with its worker. This does not count as a
-    /// failure: another attempt follows at once, on another worker if possible. Repeated interruptions back
-    /// off, so that they do not keep the cluster busy.
+    /// failure: another attempt follows at once, on another worker if possible. After repeated interruptions
+    /// a backoff applies, so that the restarts do not keep the cluster busy.
     pub(crate) fn interrupt(&mut self, end: End, spec: &JobSpec, context: &mut Context<'_>) {
         let has_run = |since: Instant| context.now >= since + spec.update.healthy_after;
         let was_healthy = self.state() == InstanceState::Running && self.running_since.is_some_and(has_run);

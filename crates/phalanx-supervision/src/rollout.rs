@@ -42,7 +42,8 @@ impl Instance {
             && (self.state().is_live() || self.state() == InstanceState::Pending && version > 0)
     }
 
-    /// Returns whether the instance holds an update slot, assuming that an update is in progress.
+    /// Returns whether the instance counts against the update's `max_parallel`, assuming that an update is in
+    /// progress.
     pub(crate) fn holds_update_slot(&self, spec: &JobSpec) -> bool {
         match self.record.task_version == spec.task_version {
             true => !self.is_verified,
@@ -77,7 +78,8 @@ pub(crate) fn begin(job: &mut Job, pass: &mut Pass<'_>) {
     }
 }
 
-/// Frees the slots of healthy instances, then completes, pauses or continues the update.
+/// Advances a rolling update: stops counting healthy instances against `max_parallel`, then completes, pauses
+/// or continues the update.
 pub(crate) fn advance(job: &mut Job, pass: &mut Pass<'_>) {
     if job.rollout.is_none() {
         return job.mark_stable();
@@ -154,12 +156,14 @@ fn failure(job: &Job, nodes: &Nodes) -> Option<String> {
     )
 }
 
-/// Stops as many old tasks as there are free slots. Returns how many slots are held afterwards.
+/// Stops as many old tasks as `max_parallel` allows, given that `held` instances are being replaced already.
+/// Returns how many are being replaced afterwards.
 fn replace(job: &mut Job, mut held: usize, pass: &mut Pass<'_>) -> usize {
     let is_reachable =
         |one: &Instance| one.node().and_then(|node| pass.nodes.node(node)).is_some_and(Node::is_connected);
     let is_old = |one: &&Instance| one.is_outdated(&job.spec) && is_reachable(one);
-    // An old instance is down while it moves without overlap, and may be down until a listing has found it.
+    // Count an old instance as down if it is moving with its old task stopped first, or if its state is
+    // unknown until a listing finds it.
     let is_down = |one: &&Instance| match one.change {
         Some(Change::Move) => !job.may_overlap(),
         Some(Change::Update) => false,
@@ -176,7 +180,8 @@ fn replace(job: &mut Job, mut held: usize, pass: &mut Pass<'_>) -> usize {
     let names: Vec<InstanceName> = running.map(|one| one.record.instance.clone()).collect();
     for name in &names {
         let Some(instance) = job.instances.get_mut(name) else { continue };
-        // An instance that still holds a slot of the previous update is replaced at once. A rollback depends on this.
+        // An instance that the previous update was still replacing is replaced at once, regardless of
+        // `max_parallel`. A rollback depends on this.
         if instance.change != Some(Change::Update) {
             if held >= slots {
                 continue;
@@ -196,8 +201,8 @@ fn replace(job: &mut Job, mut held: usize, pass: &mut Pass<'_>) -> usize {
     held
 }
 
-/// Switches the instances that are waiting to restart in the stable version to the new one, once all others
-/// are healthy in it.
+/// Switches the instances that are waiting to restart in the stable version to the new version, once all
+/// other instances are healthy in the new version.
 fn release_pending(job: &mut Job, pass: &mut Pass<'_>) {
     let is_waiting = |(name, one): &(&InstanceName, &Instance)| {
         one.state() == InstanceState::Pending

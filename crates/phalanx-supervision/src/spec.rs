@@ -35,7 +35,8 @@ pub struct JobSpec {
     pub body: Bytes,
     /// The desired number of instances.
     pub count: Count,
-    /// The requirements that a worker must meet. Their class and purpose are ignored in favor of the job's.
+    /// The requirements that a worker must meet. Their class and purpose are ignored, because the job
+    /// determines both.
     pub requirements: Requirements,
     /// The criteria that rank eligible workers.
     pub preferences: Preferences,
@@ -156,7 +157,7 @@ impl JobSpec {
         Self { version, task_version, ..self }
     }
 
-    /// Rebases a spec whose author did not know the `known` version, so that it becomes the successor of
+    /// Rebases a spec that was written without knowledge of `known`, so that it becomes the successor of
     /// `known`. Returns `None` if this spec is identical to `known` or already has a later version.
     #[must_use]
     pub fn rebased(&self, known: &Self) -> Option<Self> {

@@ -34,8 +34,8 @@ pub enum InstanceState {
     /// restarted.
     Lost,
     /// The task may be running: its start got no response, its worker is unreachable, or its supervisor has
-    /// changed. A task listing of the worker resolves this state, or else the job's policy for lost workers
-    /// does.
+    /// changed. This state is resolved by a task listing of the worker or, failing that, by the job's policy
+    /// for lost workers.
     Unknown,
 }
 

@@ -65,9 +65,9 @@ pub enum JobError {
 /// and then `poll_timeout`. A batch costs one reconciliation pass per affected job.
 ///
 /// The I/O driver must watch every task that it has reported as running (with `handle_start_answered`,
-/// `handle_found` or `handle_listing`), and report its end with `handle_ended`. It must first call
-/// [`handle_may_replace`](Self::handle_may_replace), because lost tasks are not replaced until that allows
-/// it.
+/// `handle_found` or `handle_listing`), and report the task's end with `handle_ended`. The driver must also
+/// call [`handle_may_replace`](Self::handle_may_replace) at the start, because lost tasks are not replaced
+/// until that call allows it.
 ///
 /// ```rust
 /// use std::time::Instant;
@@ -127,7 +127,8 @@ pub struct Supervisor {
     jobs: BTreeMap<JobName, Job>,
     /// The jobs that need a reconciliation pass.
     dirty: BTreeSet<JobName>,
-    /// When the batched worker changes are processed, and whether more than load has changed.
+    /// When the batched worker changes are processed. `is_eligibility_changed` is whether any of them
+    /// concerns more than the load.
     nodes_at: Option<Instant>,
     is_eligibility_changed: bool,
     /// The highest revision of any deleted instance. New instances start above it, so that a late write
@@ -507,13 +508,13 @@ impl Supervisor {
             self.dirty.extend(waiting.map(|(name, _)| name.clone()));
             self.nodes_changed(true);
         } else {
-            // Whether a job waits for a load change is checked once per batch.
+            // Only the load changed. The jobs that wait for such a change are looked up once per batch.
             self.nodes_changed(false);
         }
     }
 
-    /// Reports that a worker is shutting down, so that no further task is started there. A task's end can
-    /// reveal this before the worker's next report does.
+    /// Reports that a worker is shutting down, so that no further task is started there. The driver may learn
+    /// of the shutdown from a task's end, before the worker's next report arrives.
     pub fn handle_node_stopping(&mut self, now: Instant, node: &NodeId) {
         let known = self.nodes.node(node).filter(|node| node.is_connected());
         let report = known.map(|node| NodeReport { status: NodeStatus::Stopping, ..node.report.clone() });
@@ -535,8 +536,8 @@ impl Supervisor {
     /// once. A worker that exits while a task outlives its process is [lost](Self::handle_node_lost) instead,
     /// until it returns.
     ///
-    /// This applies to the boot that reported last. If a record names a later boot, the worker is only
-    /// treated as lost.
+    /// This applies to the worker generation that reported last. If a record names a later generation, the
+    /// worker is only treated as lost.
     pub fn handle_node_left(&mut self, now: Instant, node: &NodeId) {
         self.handle_node_lost(now, node);
         if self.has_record_of_later_boot(node) {
@@ -567,8 +568,9 @@ impl Supervisor {
     }
 
     /// Returns the attempts whose start on `node` got no response, each with the time when this supervisor
-    /// sent it. The response to an [`Action::List`](crate::Action::List) must include those of them that have
-    /// already ended: an attempt that it lacks is treated as never started, and is repeated.
+    /// sent the request. The response to an [`Action::List`](crate::Action::List) must include these attempts
+    /// even if they have already ended. An attempt that is missing from the response is treated as never
+    /// started, and is repeated.
     #[must_use]
     pub fn unanswered_starts(&self, node: &NodeId) -> Vec<(Tag, Option<Instant>)> {
         let instances = self.jobs.values().flat_map(|job| job.instances.values());
@@ -619,8 +621,8 @@ impl Supervisor {
         .collect()
     }
 
-    /// Returns whether another supervisor has placed an attempt on a boot of the worker that has not reported
-    /// to this one.
+    /// Returns whether another supervisor has placed an attempt on a later generation of the worker than has
+    /// reported to this supervisor.
     fn has_record_of_later_boot(&self, node: &NodeId) -> bool {
         let Some(known) = self.nodes.node(node).map(|node| node.report.generation) else { return false };
         let instances = self.jobs.values().flat_map(|job| job.instances.values());

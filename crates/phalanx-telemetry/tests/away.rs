@@ -81,7 +81,7 @@ async fn unresponsive_collector_blocks_neither_spans_nor_shutdown() {
         collector(None).await,
         &[("OTEL_BSP_MAX_QUEUE_SIZE", "8"), ("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", "2")],
     );
-    // This does not yield, so the export task cannot take a span from the queue meanwhile.
+    // `emit_spans` does not yield, so the export task cannot take a span from the queue meanwhile.
     emit_spans(&otlp, 20);
     assert_eq!(otlp.dropped(), 12);
     timeout(Duration::from_secs(20), otlp.close(Duration::from_millis(50))).await.unwrap();

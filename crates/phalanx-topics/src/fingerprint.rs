@@ -15,7 +15,8 @@ use siphasher::sip::SipHasher13;
 use crate::filter::Filter;
 use crate::topic::{LEVELS_MAX, TopicName};
 
-/// The number of level positions. A widened filter can have a `#` after the deepest level allowed.
+/// The number of level positions. It is one more than `LEVELS_MAX`, because a widened filter can have a `#`
+/// after the deepest level allowed.
 const POSITIONS: usize = LEVELS_MAX + 1;
 
 /// The keyed hash that identifies a filter to other nodes. Different filters collide only by chance.
@@ -79,7 +80,8 @@ impl Hasher {
         self.sum(filter.as_str().split('/'))
     }
 
-    /// Returns the fingerprint of the widened form of `filter`; see [`Shape::wide`].
+    /// Returns the fingerprint of `filter` with everything from its first wildcard on replaced by `#`; see
+    /// [`Shape::wide`].
     pub(crate) fn wide(&self, filter: &Filter) -> Fingerprint {
         self.sum(literal_prefix(filter).chain(["#"]))
     }

@@ -24,5 +24,6 @@ impl Now {
     }
 }
 
-/// Ten years, which is longer than any message is kept. Caps conversions to `Instant`.
+/// The furthest time into the future that is converted to an `Instant`: ten years, which is longer than any
+/// message is kept.
 const HORIZON_MS: u64 = 10 * 365 * 24 * 60 * 60 * 1_000;

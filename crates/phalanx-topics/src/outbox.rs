@@ -14,7 +14,7 @@ pub(crate) const OUTBOX_BYTES_MAX: usize = 64 << 20;
 /// The maximum number of messages in one request.
 const MESSAGES_MAX: usize = 4_096;
 
-/// The unacknowledged messages for one boot of a node.
+/// The unacknowledged messages for one generation of a node.
 #[derive(Debug)]
 pub(crate) struct Outbox {
     waiting: VecDeque<QueuedMessage>,
@@ -104,8 +104,8 @@ impl Outbox {
         }
     }
 
-    /// Drops all messages and passes their receipts to `settle`. Used when the destination boot, and with it
-    /// its subscribers, is gone.
+    /// Drops all messages and passes their receipts to `settle`. Used when the destination process is gone,
+    /// and its subscribers with it.
     pub(crate) fn clear(&mut self, settle: impl FnMut(Receipt)) {
         self.release_receipts(settle);
         let acknowledged =

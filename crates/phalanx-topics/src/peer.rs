@@ -14,7 +14,8 @@ use crate::routes::PeerIndex;
 use crate::subscriptions::Subscriptions;
 use crate::wire::{self, RouteUpdate, SyncRequest, WireMessage};
 
-/// The maximum size of a request in bytes, unless a single message is larger. A call holds one megabyte.
+/// The maximum size of a request in bytes, unless a single message is larger. It is below the one-megabyte
+/// limit of a call between nodes.
 const REQUEST_BYTES_MAX: usize = 960 << 10;
 
 /// The maximum number of retained-message updates queued for a peer. The peer requests dropped updates again
@@ -149,8 +150,9 @@ impl Peer {
                 || self.check_at.is_some_and(|at| at <= now.at))
     }
 
-    /// Returns whether the peer needs a route update. A node that has never had a route announces that only
-    /// to peers that have contacted it, because they forward every message until they know.
+    /// Returns whether the peer needs a route update. If this node has never had a route, it sends its empty
+    /// route list only to peers that have contacted it. Those peers forward every message to this node until
+    /// they have the list.
     fn lacks_routes(&self, log: &RouteLog) -> bool {
         let is_needed = log.end() > 0 || self.check_at.is_some() || self.received.epoch > 0;
         is_needed && self.sync_state.until() != Some(log.end())
@@ -215,7 +217,8 @@ impl Peer {
             Answer::Reply(bytes) => wire::decode::<wire::SyncResponse>(bytes),
             Answer::Failed => None,
         };
-        // A different boot of the node has processed nothing. A membership update will report it soon.
+        // If another generation of the node responded, it has not processed the request. A membership update
+        // will report the restart soon.
         let Some(response) =
             response.filter(|response| response.is_known && response.boot == self.boot.generation)
         else {

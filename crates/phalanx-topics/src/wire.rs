@@ -24,7 +24,7 @@ const SHARED_BYTES_MIN: usize = 256 << 10;
 /// A request to a peer, with the pending route changes, retained-message updates and messages.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct SyncRequest<'a> {
-    /// The boot of the sending node.
+    /// The name and generation of the sending node.
     pub(crate) from: Boot,
     /// The generation of the receiving node that the request is meant for.
     pub(crate) to: Generation,

@@ -359,7 +359,7 @@ proptest! {
     }
 }
 
-/// The I/O driver calls again at the timeout. A timeout that stays in the past would make it spin.
+/// The next timeout must never stay in the past. The I/O driver calls again at that time, so it would spin.
 #[test]
 fn timeout_is_never_in_the_past() {
     let mut cluster = Cluster::new(2);

@@ -11,7 +11,7 @@ use phalanx_transport::{
     Secret, SystemEntropy,
 };
 
-/// Kind 1 is a greeting of up to 64 bytes.
+/// Accepts only frames of kind 1, which hold a greeting of up to 64 bytes.
 static CAPS: FrameCaps = FrameCaps::new().with(1, 64);
 
 fn bind(name: &str, role: Role, credential: Credential) -> Result<Endpoint, Box<dyn Error>> {

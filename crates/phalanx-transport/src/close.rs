@@ -25,8 +25,8 @@ pub enum CloseReason {
     Violation,
     /// The handshake was refused after one end had already considered it complete.
     NotProven,
-    /// The peer's host reported that its port is closed, and the peer answered no ping. A peer that receives
-    /// this reason was wrongly presumed dead.
+    /// The closing node presumed the peer dead, because the peer's host reported a closed port and the peer
+    /// answered no ping. A node that receives this reason was wrongly presumed dead.
     PresumedGone,
     /// A reason defined by the application.
     Application {

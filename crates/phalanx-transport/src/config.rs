@@ -10,8 +10,8 @@ pub struct EndpointConfig {
     /// timeout lets unauthenticated peers hold more resources.
     pub handshake_timeout: Duration,
     /// How long a peer may take to answer [`Endpoint::dial`](crate::Endpoint::dial). Defaults to 5 s, which
-    /// allows for two lost initial packets. A peer that has answered may queue the dial, which can then take
-    /// up to 12 s in total.
+    /// allows for two lost initial packets. A busy peer can answer and then queue the handshake, in which
+    /// case the dial can take up to 12 s in total.
     pub dial_timeout: Duration,
     /// How long a link may receive nothing before it is considered lost. Defaults to 10 s. The smaller of the
     /// two ends' values applies.
@@ -21,17 +21,17 @@ pub struct EndpointConfig {
     /// with ICMP, and the link is lost within another second.
     pub keep_alive_interval: Duration,
     /// The keep-alive interval for links between a control node and a worker, used by both ends. Defaults to
-    /// 6 s, so that the control node's heartbeat every 5 s keeps these links alive. A control node has
-    /// thousands of them, and keep-alives would dominate its idle load: with 10,000 workers, one packet per
-    /// second on each link costs four times as much as the workers' reports.
+    /// 6 s, so that the control node's heartbeat every 5 s normally makes keep-alives unnecessary. A control
+    /// node has thousands of these links, and keep-alives would dominate its idle load. With 10,000 workers,
+    /// one packet per second on each link costs four times as much as the workers' reports.
     pub worker_keep_alive_interval: Duration,
     /// The maximum number of concurrent incoming handshakes. Defaults to 64, which a slow, busy machine can
     /// finish within `handshake_timeout`. Further diallers are queued, because running them all at once would
     /// make all of them time out. One address can use all slots only while no other address is waiting.
     pub half_open_max: usize,
-    /// How long a dialler may wait for a handshake slot before it is refused as busy. Defaults to 8 s. This
-    /// leaves time for the handshake within the 12 s limit of an answered dial, and is below `idle_timeout`,
-    /// after which the dialler's connection is lost.
+    /// How long a dialler may wait for a handshake slot before it is refused as busy. Defaults to 8 s. That
+    /// leaves time for the handshake within the 12 s that an answered dial may take. It is also below
+    /// `idle_timeout`, after which the dialler's connection would be lost.
     pub turn_timeout: Duration,
     /// The number of concurrent handshakes at which new diallers must first pass QUIC address validation.
     /// Defaults to 32.

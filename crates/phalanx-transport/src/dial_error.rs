@@ -50,7 +50,7 @@ pub enum DialError {
     /// The dialled address belongs to this node.
     #[error("the address leads back to this node itself")]
     Myself,
-    /// The authenticated peer knows a later boot of this node.
+    /// The authenticated peer knows a higher generation of this node.
     #[error("the peer knows a later boot of this node (generation {known}); use a higher generation")]
     Stale {
         /// The latest generation of this node that the peer knows.

@@ -19,7 +19,7 @@ const SHARE_BYTES_MIN: usize = 4096;
 /// The maximum memory reserved for a body before any of it has arrived.
 const RESERVE_BYTES_MAX: usize = 64 * 1024;
 /// The factor by which a long body's buffer may exceed the bytes received so far. It is large enough that a
-/// transfer chunk is copied only once.
+/// chunk of a transfer is copied only once.
 const RESERVE_GROWTH: usize = 4;
 
 /// One message on a stream.

@@ -7,13 +7,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use phalanx_base::DnsName;
 
-/// The maximum number of names stored, several times as many as the peers a node dials. When the table is
-/// full, the lowest address is evicted.
+/// The maximum number of names stored, which is several times the number of peers that a node dials. When the
+/// table is full, the lowest address is evicted.
 const NAMES_MAX: usize = 4096;
 
-/// A table of host names by IP address. Each endpoint has one. When it dials over WebSocket, it sends the
-/// peer's name in the TLS handshake (SNI), in the `Host` header and to the proxy. Clones share the same
-/// table.
+/// A table of host names by IP address, of which each endpoint has one. When the endpoint dials over
+/// WebSocket, it sends the peer's name in the TLS handshake (SNI), in the `Host` header and to the proxy.
+/// Clones share the same table.
 #[derive(Debug, Clone, Default)]
 pub struct HostNames(Arc<Mutex<BTreeMap<IpAddr, DnsName>>>);
 

@@ -64,7 +64,7 @@ pub use trust::{
     WorkerCredential, WorkerCredentials,
 };
 
-// The names under which these types were released.
+// Aliases that keep the released names of these types working.
 #[doc(no_inline)]
 pub use self::{
     Certificate as Passport, CertificateError as PassportError, CertificateKey as PassportKey,

@@ -1,8 +1,8 @@
 //! The requirement of health check support, encoded as the selector clause `!phalanx.unchecked`.
 //!
-//! The encoding lets the requirement be stored wherever selectors are. No worker has this label, so a control
-//! node without health check support finds that every worker matches, and keeps running the job. A newer
-//! control node also checks the worker's job classes.
+//! The encoding lets the requirement be stored wherever selectors are. No worker has the label
+//! `phalanx.unchecked`, so a control node without health check support finds that every worker matches, and
+//! keeps running the job. A control node with that support also checks the worker's job classes.
 
 use phalanx_base::Labels;
 
@@ -30,7 +30,8 @@ impl Requirements {
         self.selector.clauses.iter().any(Clause::is_check)
     }
 
-    /// Returns whether a worker with these job classes supports health checks, or none are required.
+    /// Returns `true` if a worker with these job classes supports health checks, or if health checks are not
+    /// required.
     #[must_use]
     pub fn knows_checks(&self, classes: &[Class]) -> bool {
         !self.is_checked() || supports_health_checks(classes)
@@ -118,7 +119,7 @@ mod tests {
         let refused = chosen(&[]).unwrap_err();
         assert_eq!(refused.to_string(), "of 1 worker: 1 supports no health checks (added in version 0.1.7)");
         assert!(!refused.may_pass());
-        // An earlier version checks only the labels.
+        // A control node of an earlier version checks only the labels, and must find that they match.
         assert!(requirements.selector.matches(&labels));
     }
 }

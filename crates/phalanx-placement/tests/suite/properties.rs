@@ -7,8 +7,8 @@ use phalanx_base::{AddressList, Generation, NodeId, Partition, RosterEntry, Rost
 use phalanx_placement::{Placement, Plan};
 use proptest::prelude::*;
 
-/// The maximum number of moves for one change, as a multiple of what the joining node gains or the leaving
-/// node loses.
+/// The maximum number of partitions that may move when one node joins or leaves, as a multiple of the number
+/// that this node gains or loses.
 const MOVES_MAX: f64 = 1.15;
 /// The maximum share that a node may own, as a multiple of its fair share.
 const SHARE_MAX: f64 = 1.12;
@@ -40,8 +40,8 @@ fn imbalance(placement: &Placement, entries: &[RosterEntry]) -> f64 {
     entries.iter().map(|entry| placement.share(&entry.node) as f64 / fair(entry)).fold(0.0, f64::max)
 }
 
-/// Asserts that the last entry joining or leaving moves few partitions and keeps the shares balanced. Returns
-/// the moves as a multiple of the ideal.
+/// Asserts that few partitions move, and that the shares stay balanced, when the last node in `entries` joins
+/// or leaves. Returns the number of moves as a multiple of the unavoidable number.
 fn check_last_joins_and_leaves(entries: &[RosterEntry]) -> f64 {
     let (last, others) = entries.split_last().expect("these tests have entries");
     let (without, with) = (placement(others), placement(entries));
@@ -196,12 +196,12 @@ proptest! {
     ) {
         let expected = placement(&entries);
         prop_assert_eq!(&placement(&shuffled), &expected);
-        // Neither a restart nor a change of address moves anything.
+        // Neither a restart nor a change of address moves any partition.
         let mut restarted = shuffled;
         restarted[0].generation = Generation::from_u64(boot);
         restarted[0].addresses = "a:1".parse().unwrap();
         prop_assert_eq!(&placement(&restarted), &expected);
-        // Neither does a newer version of the same record, or a node that is not active.
+        // A newer version of the same roster entry, or a node that is not active, moves no partition either.
         restarted[0].version += 1;
         restarted.push(RosterEntry { state: RosterState::Joining, ..entry("newcomer", 1, "") });
         prop_assert!(Plan::between(&expected, &placement(&restarted)).is_empty());

@@ -10,8 +10,8 @@ use crate::history::Entry;
 use crate::network::Condition;
 use crate::world::{Health, World};
 
-/// Injects all episodes and returns when the last one has ended. The episodes are numbered from `first`, and
-/// no other episode may use those numbers.
+/// Injects each fault at its scheduled time, and returns when the last one has ended. The episodes are
+/// numbered from `first`, and no other episode may use those numbers.
 pub(crate) async fn inject(world: Arc<World>, first: u64, episodes: Vec<Episode>) {
     let mut moments: Vec<(Duration, bool, usize)> = Vec::new();
     for (number, episode) in episodes.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! Fault classes, fault episodes, and their injection into a simulation.
+//! Fault classes, episodes (faults with a start time and a duration), and their injection into a simulation.
 
 mod inject;
 mod schedule;
@@ -119,11 +119,11 @@ pub enum Fault {
         /// Whether datagrams in the opposite direction are affected too.
         both_ways: bool,
     },
-    /// Kills a node's process. The node restarts at the end of the episode.
+    /// Kills a node's process. The node restarts when the fault ends.
     Crash {
         /// The name of the node that crashes.
         node: String,
-        /// Whether the whole machine is off during the episode, so that peers get no ICMP port-unreachable
+        /// Whether the whole machine is off while the fault lasts, so that peers get no ICMP port-unreachable
         /// messages.
         silent: bool,
         /// Whether the node's disk is erased.
@@ -163,7 +163,7 @@ pub enum Fault {
         /// The name of the node whose lookups fail.
         node: String,
     },
-    /// Shuts a node down gracefully. The node restarts at the end of the episode.
+    /// Shuts a node down gracefully. The node restarts when the fault ends.
     Leave {
         /// The name of the node that shuts down.
         node: String,

@@ -1,4 +1,5 @@
-//! The fault schedule: random episodes derived from the seed, and episodes at fixed times.
+//! The fault schedule: faults derived at random from the seed, and faults at fixed times. Each scheduled
+//! fault is an *episode*.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,13 +16,13 @@ pub struct Faults {
     script: Vec<Episode>,
 }
 
-/// Range of the duration of a random episode, in seconds.
+/// Range of the duration of a random fault, in seconds.
 const LENGTH_S: std::ops::Range<f64> = 2.0..40.0;
 
 /// Largest offset of a clock jump, in milliseconds (one day).
 const CLOCK_JUMP_MS_MAX: i64 = 86_400_000;
 
-/// Number of attempts to find a free time slot for a random episode before it is skipped.
+/// Number of attempts to find a free time slot for a random fault. If all fail, the fault is skipped.
 const TRIES_MAX: usize = 16;
 
 impl Faults {
@@ -31,33 +32,33 @@ impl Faults {
         Self::default()
     }
 
-    /// Returns a random schedule with every fault class, at four episodes per minute.
+    /// Returns a random schedule with every fault class, at four faults per minute.
     #[must_use]
     pub fn all() -> Self {
         Self { classes: Class::ALL.to_vec(), episodes_per_minute: 4.0, script: Vec::new() }
     }
 
-    /// Returns a random schedule with only the given fault classes, at four episodes per minute.
+    /// Returns a random schedule with only the given fault classes, at four faults per minute.
     #[must_use]
     pub fn only(classes: impl IntoIterator<Item = Class>) -> Self {
         Self { classes: classes.into_iter().collect(), ..Self::all() }
     }
 
-    /// Sets how many random episodes start per minute.
+    /// Sets how many random faults start per minute.
     #[must_use]
     pub fn episodes_per_minute(mut self, count: f64) -> Self {
         self.episodes_per_minute = count.max(0.0);
         self
     }
 
-    /// Adds an episode at a fixed time.
+    /// Adds a fault that starts at `begin` and lasts for `length`.
     #[must_use]
     pub fn episode(mut self, begin: Duration, length: Duration, fault: Fault) -> Self {
         self.script.push(Episode { begin, length, fault });
         self
     }
 
-    /// Generates the episodes for a seed, sorted by start time. All random episodes are over by `end`.
+    /// Generates the scheduled faults for a seed, sorted by start time. All random faults are over by `end`.
     pub(crate) fn episodes(
         &self,
         seed: u64,

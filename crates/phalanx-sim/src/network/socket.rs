@@ -12,8 +12,8 @@ use phalanx_transport::{Received, Transmit, UdpSocket, Unreachable, Writable};
 
 use super::{Packet, SimNetwork};
 
-/// Maximum number of unread datagrams per socket. Further ones are dropped. Close to Linux's default buffer
-/// for packets of this size.
+/// Maximum number of unread datagrams per socket. Further ones are dropped. Linux's default receive buffer
+/// holds about as many packets of this size.
 const QUEUED_MAX: usize = 256;
 
 /// Maximum number of unread ICMP port-unreachable messages per socket.

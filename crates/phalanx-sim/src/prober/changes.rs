@@ -1,5 +1,5 @@
-//! Changes that the cluster must persist. Each control node writes an increasing number to a job without
-//! tasks and to the labels of a nonexistent worker.
+//! The workload of changes that the cluster must persist. Each control node writes an increasing number to
+//! two places: a job that has no tasks, and the labels of a nonexistent worker.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -18,7 +18,7 @@ use crate::world::random::stream;
 /// Number of confirmed changes kept per control node. Covers about half a minute.
 const CONFIRMED_MAX: usize = 16;
 
-/// Time after the faults within which every control node must accept a change, and time within which all
+/// The time limit for each of two steps after the faults: every control node must accept a change, and all
 /// others must then learn of it.
 const CHANGES_WITHIN: Duration = Duration::from_secs(10);
 
@@ -157,8 +157,8 @@ pub(crate) async fn check_changes(cluster: &Cluster) {
     }
 }
 
-/// Checks a control node that has just become ready after a blackout. It must know all previously confirmed
-/// changes, and a new change must increase the job's version.
+/// Checks a control node that has just become ready after a restart of the whole cluster. The node must know
+/// all previously confirmed changes, and a new change must increase the job's version.
 pub(crate) async fn check_recovered_state(
     cluster: &Cluster,
     control: &Control,

@@ -15,7 +15,7 @@ use crate::properties::name;
 use crate::world::World;
 use crate::world::random::stream;
 
-/// The set that the storage workload writes to.
+/// The name of the data set that the storage workload writes to.
 pub(super) const SET: &str = "phalanx-sim";
 
 /// Number of distinct object names. Small, so that writers conflict.
@@ -24,7 +24,7 @@ const OBJECTS: u64 = 12;
 /// Number of writers on each control node.
 const WRITERS: usize = 2;
 
-/// Time that a worker may be unreachable before another worker takes over its replicas.
+/// How long a worker must be unreachable before another worker takes over its replicas.
 const REPLACE_AFTER: Duration = Duration::from_secs(30);
 
 /// Timeout for one read or write.
@@ -76,7 +76,8 @@ impl Writes {
         let mut all = self.lock();
         let object = all.entry(name.to_owned()).or_default();
         let timestamp = kept.entry.stamp;
-        // All deletions share the key `None`, so acknowledging one leaves the others in doubt.
+        // All deletions share the key `None`, so decrement the count: the other unacknowledged deletions stay
+        // in doubt.
         if let Some(count) = object.in_doubt.get_mut(&written) {
             *count -= 1;
         }

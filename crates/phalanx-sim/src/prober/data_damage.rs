@@ -146,8 +146,8 @@ impl Prober {
             sleep(POLL_INTERVAL).await;
             self.write().await;
         });
-        // A replica store can detect that it was emptied, so the only other replica may be unreachable too.
-        // It cannot detect a rollback.
+        // A replica store can detect that it was emptied, so that case is also tested with the only other
+        // replica unreachable. The store cannot detect a rollback, so the other replica stays reachable then.
         if damage == Damage::Emptied {
             cluster.fault(cut_off(witness), 2 * CUT_OFF_FOR);
         }
@@ -246,7 +246,7 @@ impl Prober {
         if defect.is_some() {
             return defect;
         }
-        // Reading every replica stands in for the background scrub, which needs a thread.
+        // The background scrub needs a thread, which a simulation lacks, so read every replica instead.
         let servers = self.cluster.world.data_servers();
         for name in &self.acknowledged {
             let shard = PartOf::holding(&self.set, name);

@@ -140,8 +140,8 @@ async fn await_state(cluster: &Cluster, spec: &JobSpec, wanted: &[JobState]) {
     }
 }
 
-/// Runs one finite job after another. For each job, one worker loses the start call, the response to it, or
-/// the query for the task's outcome.
+/// Runs one finite job after another. For each job, a link to one worker is cut so that the start call, its
+/// response, or the query for the task's outcome is lost.
 pub(crate) async fn run_finite_jobs(cluster: Cluster) {
     let (mut random, workers) = (stream(cluster.world.seed, "finite jobs"), names(&cluster, Role::Worker));
     for round in 0_usize.. {

@@ -40,7 +40,7 @@ pub(crate) use topics::run_topic_clients;
 /// Interval between checks for newly started control nodes.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Calls `begin` once for each boot of each control node, for as long as the simulation runs.
+/// Calls `begin` once each time a control node starts, for as long as the simulation runs.
 async fn on_each_control(cluster: &Cluster, begin: impl Fn(Process, Control)) {
     let mut seen: BTreeSet<Boot> = BTreeSet::new();
     loop {

@@ -69,7 +69,8 @@ impl Subscribers {
                     history.record_topic(&TopicEntry::Unsubscribed { subscriber: *number });
                     return false;
                 };
-                // A message without numbers only clears the retained message.
+                // A payload without publisher and message numbers only clears the retained message, and is
+                // not recorded.
                 if let Some((publisher, message_number)) = numbers(message.payload()) {
                     history.record_topic(&TopicEntry::Got {
                         subscriber: *number,

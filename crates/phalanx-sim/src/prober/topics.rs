@@ -50,8 +50,8 @@ const SUBSCRIBERS: usize = 3;
 /// Maximum number of messages that a publisher sends at once.
 const BURST_MAX: usize = 5;
 
-/// Longest time that subscribing waits for the other control nodes to learn of the subscription. If it takes
-/// this long, some may not know of it.
+/// Longest time that subscribing waits for the other control nodes to learn of the subscription. If the wait
+/// takes this long, some nodes may not know of the subscription.
 const KNOWN_WITHIN: Duration = Duration::from_secs(2);
 
 /// Runs publishers and subscribers on every control node until the faults end.
@@ -61,12 +61,13 @@ pub(crate) async fn run_topic_clients(cluster: Cluster, subscribers: Arc<Subscri
         let random = |purpose: &str, number: usize| {
             stream(cluster.world.seed, &format!("{purpose} {number} {}", process.boot))
         };
-        // Spawn outside the node's process, so that it sees every change even while the process is paused.
+        // Spawn the recorder outside the node's process, so that it sees every change even while the process
+        // is paused.
         tokio::spawn(client.clone().record_evictions());
         for number in 0..PUBLISHERS {
             World::run_in(&process, Box::pin(client.clone().publish(random("publisher", number))));
         }
-        // Some boots get no subscribers, even if the node's previous boot had some.
+        // Sometimes start no subscribers, even if the node had some before it restarted.
         if random("subscribers", 0).u8(..3) > 0 {
             for number in 0..SUBSCRIBERS {
                 let subscribing = client.clone().subscribe(random("subscriber", number), number == 0);

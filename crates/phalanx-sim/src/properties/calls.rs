@@ -9,10 +9,10 @@ use phalanx_base::{Boot, NodeId};
 use super::{Counts, Violated, name};
 use crate::history::{End, Entry};
 
-/// Time by which a call's outcome may be later than its deadline.
+/// How long after its deadline a call's outcome may still arrive.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// Time that a started task may take to run its handler, since its worker may be paused.
+/// How long a started task may take until its handler runs. The worker may be paused in that time.
 const START_TIME: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
@@ -45,7 +45,7 @@ impl Calls {
                     if call.at.as_ref() == Some(boot) && call.end.is_none() {
                         call.end = Some(End::Abandoned);
                     }
-                    // A task whose handler has not run yet never will.
+                    // A task whose handler has not run before its worker stops will never run.
                     if call.starts && call.worker.as_ref() == Some(&boot.node) {
                         call.worker_stopped_first |= call.ran == 0;
                     }
@@ -213,7 +213,8 @@ mod tests {
     #[test]
     fn call_of_a_stopped_caller_needs_no_outcome() {
         pending_call().then(&stopped("a")).wait(LONG).assert_no_violations();
-        // The stop of another node, or of another boot of the caller, does not excuse the call.
+        // The call must still end if the process that stops is another node, or another generation of the
+        // caller's node.
         pending_call().then(&stopped("b")).wait(LONG).end().assert_violates(&[name::CALL_IN_TIME]);
         let earlier = Boot { generation: phalanx_base::Generation::from_u64(0), ..boot("a") };
         let stopped = Entry::Stopped { boot: earlier, killed: true };

@@ -15,7 +15,8 @@ const ARRIVES_WITHIN: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 struct Log {
-    /// The highest sequence number that has been handled. `handled_in` is the worker's epoch at that time.
+    /// The highest sequence number that has been handled. `handled_in` is the worker's ownership epoch at
+    /// that time.
     handled: u64,
     handled_in: u64,
     ended: bool,
@@ -91,7 +92,7 @@ impl Events {
         let log = self.logs.entry((worker.clone(), task.clone())).or_default();
         let (first, last) = *sequences;
         let prefix = format!("{control} handled events {first} to {last} of {task}");
-        // When a worker restarts, the event logs of its previous boot end with a gap up to `u64::MAX`,
+        // When a worker restarts, the event logs of its previous process end with a gap up to `u64::MAX`,
         // followed by the end of the task.
         let lost = *ends && first == u64::MAX && *after == u64::MAX;
         if lost {

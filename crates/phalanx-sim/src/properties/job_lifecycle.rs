@@ -18,7 +18,7 @@ pub(super) struct Lifecycle {
 
 #[derive(Debug, PartialEq, Eq)]
 enum Success {
-    /// Only this boot of a worker knows the outcome.
+    /// Only this worker process knows the outcome.
     AtWorker(Boot),
     /// A control node has reported the success.
     Reported,

@@ -24,7 +24,7 @@ struct Run {
 pub(crate) struct Jobs {
     wanted: BTreeMap<String, Wanted>,
     running: BTreeMap<InstanceKey, Vec<Run>>,
-    /// The latest attempt of each instance that each worker boot has started.
+    /// The latest attempt of each instance that each worker process has started.
     latest: BTreeMap<(Boot, InstanceKey), u64>,
     /// Whether any fault has started so far. A drain is not a fault.
     has_had_fault: bool,
@@ -281,7 +281,8 @@ mod tests {
         let over = || two_tasks().then_job(&ended(boot("w"), "#0", 1));
         over().then_job(&began(boot("w"), "#0", 2)).assert_no_violations();
         over().then_job(&began(boot("w"), "#0", 1)).assert_violates(&[name::ONE_ATTEMPT]);
-        // A restarted worker does not know the earlier attempts. Only the job supervisor does.
+        // A restarted worker may start an earlier attempt, because only the job supervisor remembers the
+        // attempt numbers.
         let restarted = two_tasks().then(&stopped("w")).then_job(&began(next_boot("w"), "#0", 1));
         restarted.assert_no_violations();
     }
@@ -301,7 +302,7 @@ mod tests {
         let one_less = || two_tasks().then_job(&ended(boot("w"), "#0", 1));
         one_less().assert_no_violations();
         one_less().then_job(&ended(boot("x"), "#1", 1)).assert_violates(&[name::FEW_MISSING]);
-        // A fault may remove all tasks.
+        // After a fault, it is no violation if all tasks are missing.
         let fault = Entry::FaultBegan("a fault".to_owned());
         one_less().then(&fault).then_job(&ended(boot("x"), "#1", 1)).assert_no_violations();
     }

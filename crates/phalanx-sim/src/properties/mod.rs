@@ -31,9 +31,9 @@ use crate::topic_entry::TopicEntry;
 
 /// The names of the properties, as they appear in [`Violation::property`](crate::Violation::property).
 pub mod name {
-    /// A worker starts a call only if the call carries the worker's current generation and fence.
+    /// A worker starts a call only if the call carries the worker's current generation and fencing token.
     pub const PRESENT_FENCE: &str = "always: a call starts only under the current fence";
-    /// One boot of a worker never issues the same fence twice.
+    /// A worker never issues the same fencing token twice between two restarts.
     pub const FENCE_ONCE: &str = "always: no fence is granted twice";
     /// A call runs at most once, and its reported outcome matches what happened.
     pub const CALL_ONCE: &str = "always: a call runs at most once, and its reported outcome is accurate";
@@ -45,7 +45,7 @@ pub mod name {
     pub const TASK_ONCE: &str = "always: a task starts at most once, and its outcome never changes";
     /// A task receives its commands in the order in which they were sent.
     pub const COMMANDS_IN_ORDER: &str = "always: commands arrive in order";
-    /// A task's events are handled in order, and each lost event is covered by a gap.
+    /// A task's events are handled in order, and each lost event is reported to the handler as part of a gap.
     pub const EVENTS_IN_ORDER: &str =
         "always: events arrive in order, and each lost event is in exactly one gap";
     /// An event is handled a second time only after a failure.
@@ -70,7 +70,7 @@ pub mod name {
     pub const ONE_PROXY: &str = "eventually: every worker has one serving proxy within 60 s";
     /// Every worker is hosted by the owner that the ring assigns.
     pub const AT_OWNER: &str = "eventually: every worker is hosted by the owner that the ring assigns";
-    /// Every emitted event reaches its handler or is reported in a gap.
+    /// Every emitted event reaches its handler, or is reported to it as lost.
     pub const EVENTS_ARRIVE: &str = "eventually: every event or its gap arrives within 60 s";
     /// No worker changes its owner once the cluster has settled after the last fault.
     pub const QUIET: &str = "eventually: no worker moves in a settled cluster";
@@ -206,7 +206,7 @@ pub struct Counts {
     pub gaps: u64,
     /// The number of times that a worker accepted an owner.
     pub grants: u64,
-    /// The number of grants that were handovers.
+    /// The number of times that a worker's new owner took over through a handover.
     pub handovers: u64,
     /// The number of transfers that were received to their end.
     pub transfers: u64,

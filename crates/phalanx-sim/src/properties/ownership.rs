@@ -1,4 +1,5 @@
-//! Checks worker ownership: grants, fences, and the calls and events that depend on them.
+//! Checks worker ownership: the acceptance of owners, their fencing tokens, and the calls and events that
+//! depend on them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,15 +9,15 @@ use phalanx_base::{Boot, Fence};
 use super::{Counts, Violated, name};
 use crate::history::Entry;
 
-/// Time after the last fault during which workers may still move: until each has a proxy, the cluster has
-/// settled, and each is hosted by its owner.
+/// Time after the last fault during which workers may still change owner. It covers the time until each
+/// worker has a proxy, the cluster has settled, and each worker is hosted by its owner.
 const MOVES_UNTIL: Duration = Duration::from_secs(90);
 
-/// The ownership state of one boot of a worker.
+/// The ownership state of one worker process.
 #[derive(Debug, Default)]
 struct Ownership {
     current: Option<(Boot, Fence)>,
-    /// The highest fence that the worker has issued.
+    /// The highest fencing token that the worker has issued.
     issued: Fence,
     /// The control nodes that handed the worker over and have not owned it since.
     handed_over_by: BTreeSet<Boot>,
@@ -156,7 +157,7 @@ mod tests {
         owned().then(&granted("b", 1)).assert_violates(&[name::FENCE_ONCE]);
         owned().then(&granted("a", 1)).assert_violates(&[name::FENCE_ONCE]);
         owned().then(&granted("b", 5)).then(&granted("a", 4)).assert_violates(&[name::FENCE_ONCE]);
-        // A worker without an owner still remembers the fences that it issued.
+        // A worker that lost its owner must still not issue the same fencing token again.
         owned().then(&orphaned()).then(&granted("b", 1)).assert_violates(&[name::FENCE_ONCE]);
     }
 

@@ -71,7 +71,8 @@ mod tests {
 
     #[test]
     fn increasing_commands_are_in_order_even_with_gaps() {
-        // A command that was not executed leaves a gap, and each task numbers its commands separately.
+        // Neither is a violation: a number is skipped when a command was not executed, and each task numbers
+        // its commands separately.
         TestHistory::begin()
             .then(&commanded(1, 1))
             .then(&commanded(1, 3))

@@ -82,12 +82,12 @@ impl TestHistory {
     }
 }
 
-/// Returns the first boot of a node.
+/// Returns the identity of a node's first process.
 pub(super) fn boot(node: &str) -> Boot {
     Boot { node: id(node), generation: Generation::from_u64(1) }
 }
 
-/// Returns the second boot of a node.
+/// Returns the identity of a node's process after one restart.
 pub(super) fn next_boot(node: &str) -> Boot {
     Boot { node: id(node), generation: Generation::from_u64(2) }
 }

@@ -28,7 +28,8 @@ pub(crate) struct IndexDisks {
 #[derive(Default)]
 struct Synced {
     bytes: Vec<u8>,
-    /// The number of the latest open of the file. Only that handle may sync, which excludes dead processes.
+    /// The number of times that the file has been opened. Only the latest handle may sync, so a dead process
+    /// cannot change the disk.
     open_count: u64,
 }
 

@@ -50,7 +50,7 @@ pub struct NodeSeams {
     pub name: String,
     /// The run's history, in which the node's handlers can record entries.
     pub history: Arc<History>,
-    /// The node's boot. Set once the node has started.
+    /// The node's name and generation. Set once the node has started.
     pub boot: Arc<OnceLock<Boot>>,
     /// The seed of the run, for behaviour that should vary between runs.
     pub seed: u64,

@@ -16,7 +16,7 @@ const FAIL: &str = "PHALANX_TEST_FAIL";
 /// The name of a property that the scenario defines.
 const SAME_BOOT: &str = "mine: the worker never restarts";
 
-/// The number of the only episode that causes the failure.
+/// The position in the fault schedule of the only fault that causes the failure.
 const CRASH: usize = 2;
 
 /// Returns a simulation with five faults, one of which restarts the worker.
@@ -35,7 +35,7 @@ fn faulty() -> Sim {
     sim::cluster().controls(2).workers(1).faults(faults).fault_time(10 * SECOND)
 }
 
-/// Returns the worker's boot at the start of the run and its boot at the end.
+/// Returns the worker's name and generation at the start of the run and at its end.
 async fn boots(cluster: &Cluster) -> (Boot, Boot) {
     cluster.wait_for("the worker runs", 3 * SECOND, || cluster.worker(1).is_some()).await;
     let first = cluster.worker(1).expect("the worker should be running").boot().clone();
@@ -86,7 +86,7 @@ fn scenario_panic_reports_the_seed_and_a_replay_that_also_panics() {
     assert!(printed.contains("the worker has restarted"), "{printed}");
     let replay = format!("{}=40 {}={CRASH}", sim::SEED, sim::ONLY);
     assert!(printed.lines().any(|line| line.ends_with(&replay)), "no {replay} in {printed}");
-    // A different seed shows that the environment variables are read.
+    // Replay with a different seed, to check that the environment variables are read.
     let again = output("panic", &[(sim::SEED, "7"), (sim::ONLY, "2")]);
     assert!(again.contains("seed 7: ") && again.contains("faults (1):"), "{again}");
 }

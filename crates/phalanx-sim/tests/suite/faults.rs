@@ -71,7 +71,7 @@ fn boot(cluster: &Cluster) -> Boot {
     cluster.worker(1).expect("the worker should be running").boot().clone()
 }
 
-/// Returns the time at which a boot started, in milliseconds on its machine's wall clock.
+/// Returns the time at which a node's process started, in milliseconds on its machine's wall clock.
 fn begin_ms(boot: &Boot) -> u64 {
     boot.generation.as_u64() >> 16
 }
@@ -238,6 +238,7 @@ fn control_node_hands_its_workers_over_on_graceful_shutdown() {
         }
     });
     assert!(report.is_good(), "{}", sim::explain(&report));
-    // Wherever the workers start, the second node to leave hosts all three by then.
+    // Wherever the workers start, the second control node to leave hosts all three when it leaves, and must
+    // hand them over.
     assert!(report.counts.handovers >= 3, "{:?}", report.counts);
 }

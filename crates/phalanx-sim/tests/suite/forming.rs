@@ -46,7 +46,8 @@ impl Race {
         [Self::AtOnce, Self::OneGroupLater, Self::TwoGroups][(seed % 3) as usize]
     }
 
-    /// Returns the number of control nodes that each one waits for. Half of the runs start serving with one.
+    /// Returns how many control nodes must be present before a node starts serving: all of them in half of
+    /// the runs, and one in the others.
     fn expected(seed: u64) -> usize {
         if (seed / 3).is_multiple_of(2) { CONTROLS } else { 1 }
     }
@@ -146,7 +147,7 @@ fn run_races(seeds: u64, first: u64) {
     race(&meetings).seeds(seeds).first_seed(first).run(|cluster| {
         let meetings = meetings.clone();
         async move {
-            // The groups have not met while any node is still alone.
+            // The groups count as having met only once every control node sees at least one other.
             let discovered = || meetings.lock().unwrap().values().any(|meeting| *meeting.0.lock().unwrap());
             let met = || discovered() && seen(&cluster).iter().all(|seen| *seen > 1);
             cluster.wait_for("the groups meet", Duration::from_secs(180), met).await;

@@ -86,7 +86,8 @@ fn change_accepted_while_disks_were_full_survives_a_blackout() {
     });
 }
 
-/// The restarted node has also lost its disk, and all three clocks differ.
+/// A control node restarts with an empty disk while the clocks of all three control nodes differ. Once ready,
+/// it must know the existing job.
 #[test]
 fn control_node_with_a_wrong_clock_knows_the_jobs_once_ready() {
     sim::cluster().controls(3).run(async |cluster| {

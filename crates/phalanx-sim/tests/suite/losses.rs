@@ -25,7 +25,7 @@ const SECOND: Duration = Duration::from_secs(1);
 /// Time that the worker takes for every request, command and task.
 const WORK: Duration = Duration::from_secs(40);
 
-/// Time by which a result may lag behind the owner's detection of the loss, or behind the retry timeout.
+/// How long after the owner's detection of the loss, or after the retry timeout, a result may still arrive.
 const MARGIN: Duration = Duration::from_secs(2);
 
 /// The retry timeout of callers that wait longer than the default.
@@ -183,8 +183,7 @@ impl Outcome {
 }
 
 /// Starts every kind of call to a worker on every route, injects a fault, and passes each caller's outcome to
-/// `check`. The time that `inject` returns, such as when the owner detected the loss, is passed to `check`
-/// too.
+/// `check`. `check` also receives the time that `inject` returned, such as when the owner detected the loss.
 fn run_callers(inject: &impl AsyncFn(&Cluster, &Control) -> Duration, check: impl Fn(&Outcome, Duration)) {
     let sim = sim::cluster().controls(2).workers(1).worker(|builder, _| builder.job::<Slow>(Slow));
     sim.run(async |cluster| {

@@ -112,7 +112,7 @@ fn busy_event_handler_keeps_its_state_when_the_worker_restarts() {
     sim.run(async |cluster| {
         cluster.formed().await;
         cluster.any_control().worker(worker()).start::<Clock>(()).await.expect("the task should start");
-        // The handler is now processing the second event, and still is when the worker's next boot connects.
+        // The handler is now processing the second event, and still is when the restarted worker connects.
         cluster.sleep(7 * SECOND).await;
         cluster.during(crash(false), SECOND / 2).await;
         cluster.sleep(60 * SECOND).await;

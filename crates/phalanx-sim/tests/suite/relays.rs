@@ -122,7 +122,8 @@ fn jobs_are_supervised_across_a_broken_link() {
         cluster.fault(cut(&host, &cut_off), 3 * DETECTION);
         cluster.sleep(DETECTION).await;
 
-        // Enough jobs that each control node supervises some. Their specs and records cross the broken link too.
+        // Apply enough jobs that each control node supervises some, so that job specs and records must be
+        // relayed too.
         for number in 0..JOBS {
             let name: JobName = format!("job-{number}").parse().unwrap();
             host.jobs().apply(Jobs::spec::<Sleeper>(name, &(), Count::Exactly(1)).unwrap()).await.unwrap();
@@ -157,7 +158,8 @@ fn call_does_not_wait_for_its_deadline_when_the_relay_loses_the_target() {
     });
 }
 
-/// An earlier version closes a link on which it receives a relay header.
+/// A control node of an earlier version closes a link on which it receives a relay header, so no stream may
+/// be relayed to or through it.
 #[test]
 fn earlier_version_is_sent_no_relayed_stream() {
     for old in ["control-2", "control-3"] {

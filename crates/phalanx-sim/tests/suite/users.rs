@@ -82,8 +82,8 @@ impl EventHandler<Banking> for Bank {
     }
 
     async fn gap(&self, _: &EventContext, sum: &mut u64, missing: RangeInclusive<u64>) {
-        // A banknote's value equals its sequence number, so a gap's sum is known. Stop at `NOTES`, because
-        // the gap of a lost task is unbounded.
+        // A banknote's value equals its sequence number, so the sum of the lost events is known. Stop at
+        // `NOTES`, because the range of lost events has no upper bound if the task itself was lost.
         *sum += missing.take_while(|note| *note <= NOTES).sum::<u64>();
     }
 

@@ -168,7 +168,8 @@ impl Job {
         match () {
             () if !matches || !is_live && nodes.is_revoked(name) => Desired::Remove,
             () if is_kept || takes_tasks => Desired::Run,
-            // The record keeps the attempt number, which this boot of the worker remembers too.
+            // Keep the record, because it holds the attempt number, which the running worker process also
+            // remembers.
             () if node.is_connected() => Desired::Idle,
             () => Desired::Remove,
         }
@@ -210,8 +211,8 @@ impl Job {
         }
     }
 
-    /// Returns the set-aside attempts that must keep running. Each maps to the time when its successor will
-    /// count as healthy, if that is known.
+    /// Returns the old attempts that must keep running while their instances move. Each maps to the time when
+    /// its successor will count as healthy, if that is known.
     pub(crate) fn set_asides(&self, nodes: &Nodes, now: Instant) -> BTreeMap<OrphanKey, Option<Instant>> {
         if self.orphans.is_empty() || !self.may_overlap() {
             return BTreeMap::new();
@@ -229,8 +230,8 @@ impl Job {
         self.instances.iter().filter_map(still_needed).collect()
     }
 
-    /// Handles the end of a set-aside attempt. If it succeeded on its own, the instance succeeds and the work
-    /// is not repeated. A success after a stop request does not count.
+    /// Handles the end of an old attempt that was kept running during a move. If it succeeded on its own, the
+    /// instance succeeds and the work is not repeated. A success after a stop request does not count.
     pub(crate) fn handle_aside_ended(
         &mut self,
         tag: &Tag,
@@ -262,7 +263,8 @@ impl Job {
 
 // Handles workers' reports about a job's tasks.
 
-/// How long to wait before stopping an unrecorded attempt that is later than the running one.
+/// How long to wait before stopping a task whose attempt number is higher than that of the running attempt,
+/// in case its record is still in flight.
 const LATER_ATTEMPT_GRACE: Duration = Duration::from_secs(10);
 
 impl Job {
@@ -412,8 +414,8 @@ impl Job {
             return self.orphans.add(context.now, orphan, task, nodes.listings());
         };
         let record = &instance.record;
-        // Do not abandon a running attempt on another worker's report alone. A supervisor that started a
-        // later attempt also persists a record of it.
+        // Do not abandon a running attempt only because another worker reports a later one. If a supervisor
+        // did start a later attempt, it also persisted a record of it.
         let runs_elsewhere = record.state == InstanceState::Running
             && record.place.as_ref().is_some_and(|place| {
                 place.node != *node && nodes.is_connected(&place.node, place.generation)
@@ -452,7 +454,8 @@ impl Job {
     fn handle_newer(&mut self, tag: &Tag, place: Place, nodes: &Nodes, context: &mut Context<'_>) {
         self.abandon(&tag.instance, nodes, context.now);
         let Some(instance) = self.instances.get_mut(&tag.instance) else { return };
-        // If the attempt has replaced an outdated one, it may be of the new version, so it holds a slot of the update.
+        // An attempt that replaced an outdated one might run the new version, so count it against the
+        // update's `max_parallel`.
         let may_be_updated = instance.record.task_version > 0 && instance.is_outdated(&self.spec);
         instance.record = InstanceRecord {
             attempt: tag.attempt,
@@ -542,7 +545,8 @@ impl Job {
     /// Ends the attempts on a worker that was removed permanently.
     pub(crate) fn handle_node_removed(&mut self, node: &NodeId, context: &mut Context<'_>) {
         self.clear(node, |instance, _| instance.lose(false, "its worker was removed", context));
-        // Clearing the version makes the result non-final, so that the per-node instance's record is deleted.
+        // Clear the task version so that the result no longer counts as final. The per-node instance's record
+        // is then deleted.
         if let Some(instance) = self.instances.get_mut(&InstanceName::Node(node.clone())) {
             instance.set_task_version(0);
         }

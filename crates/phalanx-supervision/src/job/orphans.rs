@@ -40,7 +40,7 @@ impl Orphans {
         }
     }
 
-    /// Adds a set-aside attempt, which has not been sent a stop request by any supervisor.
+    /// Adds an old attempt that keeps running during a move. No supervisor has sent it a stop request.
     pub(crate) fn add_set_aside(&mut self, now: Instant, name: &OrphanKey, task: TaskName, seen: u64) {
         self.add(now, name.clone(), task, seen);
         if let Some(orphan) = self.0.get_mut(name) {

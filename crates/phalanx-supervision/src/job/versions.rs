@@ -1,4 +1,5 @@
-//! Task versions: which version each instance runs, and which it restarts in while an update is incomplete.
+//! Task versions: the version that each instance runs, and the version in which it restarts while an update
+//! is incomplete.
 
 use std::time::{Duration, Instant};
 
@@ -78,7 +79,8 @@ impl Job {
         }
     }
 
-    /// If `stop-after` is no longer `previous`, marks the running tasks as outdated, because they still enforce the old value.
+    /// Marks the running tasks as outdated if the job's `stop-after` differs from `previous`, because they
+    /// still enforce the old value.
     fn follow_stop_after(&mut self, previous: Option<Duration>) {
         if previous != self.spec.on_lost.stop_after() {
             self.instances
@@ -110,7 +112,8 @@ impl Job {
             previous_task.digest != current.digest && TaskIdentity::of(&stable.spec).digest == current.digest
         };
         if let Some(stable) = self.stable.take_if(is_rollback) {
-            // Instances that the abandoned update has not reached already run the right task.
+            // This is a rollback, so the instances that the abandoned update has not reached already run the
+            // right task.
             let is_kept = |one: &&mut Instance| {
                 one.record.task_version == stable.spec.task_version && one.change != Some(Change::Update)
             };
@@ -129,7 +132,8 @@ impl Job {
     pub(crate) fn stable_for(&self, instance: &Instance) -> Option<&Stable> {
         let version = instance.record.task_version;
         self.stable.as_ref().filter(|Stable { spec, .. }| {
-            // The driver locates only the object that the current spec names.
+            // The driver looks up only the data object that the current spec requires, so the stable spec can
+            // start only if it requires the same one.
             let is_startable = spec.requirements.object() == self.spec.requirements.object();
             let is_waiting = self.rollout.is_some() && instance.change != Some(Change::Update);
             is_waiting && is_startable && spec.task_version == version && version != self.spec.task_version

@@ -12,7 +12,7 @@ use crate::state::InstanceState;
 
 /// The connection state of an attempt's worker.
 enum Presence {
-    /// The worker is connected, in the same boot in which the attempt was last seen.
+    /// The worker is connected, and has not restarted since the attempt was last seen.
     Connected,
     /// The worker is connected, but has restarted.
     Restarted,
@@ -64,7 +64,7 @@ fn is_connected(pass: &Pass<'_>, node: &phalanx_base::NodeId) -> bool {
 }
 
 fn presence(instance: &Instance, pass: &Pass<'_>) -> Presence {
-    // A live attempt always has a location, but records from other nodes are not trusted to.
+    // A live attempt should always have a location, but a record from another node might lack one.
     let Some(place) = &instance.record.place else {
         return Presence::Unreachable(instance.since + UNSEEN_GRACE);
     };
@@ -115,7 +115,8 @@ fn declare_lost_if_due(instance: &mut Instance, spec: &JobSpec, since: Instant, 
         return false;
     }
     if pass.may_replace {
-        // The cluster can never stop a task on a revoked worker, so the record does not wait for that.
+        // The cluster can never stop a task on a revoked worker, so do not record that the task may still be
+        // running.
         instance.lose(!is_revoked, reason, &mut pass.context());
     }
     pass.may_replace

@@ -28,15 +28,15 @@ use crate::{moves, rollout};
 pub const ACTIONS_MAX: usize = 256;
 
 /// The maximum number of a job's instances that are starting at the same time, counted from when their worker
-/// is chosen. Later instances are then placed with fresher load reports.
+/// is chosen. The limit lets later instances be placed with fresher load reports.
 pub const STARTS_IN_FLIGHT_MAX: usize = 64;
 
 /// How long after the end of the grace period a stop request is repeated.
 pub const STOP_REPEAT: Duration = Duration::from_secs(15);
 
 /// The extra time that the supervisor waits beyond [`LostPolicy::StopAfter`](crate::LostPolicy::StopAfter)
-/// before it replaces a task. The worker may notice the loss up to 15 s later, and then gives the task a
-/// grace period.
+/// before it replaces a task. The margin is needed because the worker may notice the lost connection up to 15
+/// s later than the supervisor, and then gives the task a grace period.
 pub const STOP_AFTER_MARGIN: Duration = Duration::from_secs(45);
 
 /// How long a new supervisor waits for the first report of a worker before treating it as lost. Worker
@@ -92,7 +92,7 @@ pub(crate) fn reconcile(job: &mut Job, pass: &mut Pass<'_>) {
     scale::create(job, pass);
     rollout::begin(job, pass);
     scale::begin_next_attempts(job, pass);
-    // Instances that are down start first, so that the update counts them before it stops others.
+    // Start the instances that are down first, so that the update counts them before it stops others.
     starts::place(job, pass);
     rollout::advance(job, pass);
     if moves::advance(job, pass) {
@@ -106,7 +106,8 @@ pub(crate) fn reconcile(job: &mut Job, pass: &mut Pass<'_>) {
     job.wake_at = pass.wake_at;
 }
 
-/// Hands changed records to the driver. A numbered instance that has never had a worker needs none: the count implies it.
+/// Hands changed records to the driver. A numbered instance that has never had a worker needs no record,
+/// because the job's count implies that it exists.
 fn record(job: &mut Job, pass: &mut Pass<'_>) {
     for instance in job.instances.values_mut() {
         let record = &instance.record;

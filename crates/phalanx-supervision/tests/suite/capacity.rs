@@ -12,7 +12,7 @@ use phalanx_supervision::{
 };
 use proptest::prelude::*;
 
-/// The interval between worker reports, and the number of intervals by which a report lags.
+/// The interval between worker reports. A report lags the worker's state by `REPORT_LAG` intervals.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 const REPORT_LAG: usize = 5;
 
@@ -194,7 +194,8 @@ fn a_hundred_jobs_share_two_empty_workers() {
     }
 }
 
-/// Another control node supervised the job in the meantime, and started the same attempt elsewhere.
+/// A refusal arrives late, after another control node has started the same attempt on a different worker.
+/// That worker must not be marked as full.
 #[test]
 fn late_refusal_does_not_affect_the_current_worker() {
     let mut world = World::new(1, [(64, 0.1), (64, 0.1)]);

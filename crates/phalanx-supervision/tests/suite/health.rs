@@ -69,7 +69,8 @@ fn update_pauses_when_a_new_instance_fails() {
     assert_eq!(updated(&world), 1);
 }
 
-/// The supervisor fails over repeatedly in the middle of an update.
+/// The supervisor fails over repeatedly in the middle of an update. No further instance may be replaced until
+/// the first one passes its health check.
 #[test]
 fn new_supervisor_waits_for_the_same_health_check() {
     let mut world = World::new(&["a", "b"], checked(3));

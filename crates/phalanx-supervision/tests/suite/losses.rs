@@ -97,7 +97,8 @@ fn new_supervisor_finds_running_tasks_and_starts_no_duplicates() {
     assert!(world.records.values().all(|record| record.state == InstanceState::Running));
 }
 
-/// The version of the found tasks is unknown, so they are updated one at a time, without failures.
+/// The tasks that are found have an unknown version, so they must be updated one at a time, without counting
+/// as failures.
 #[test]
 fn running_tasks_are_found_after_their_records_are_lost() {
     for answers_listings in [true, false] {
@@ -143,7 +144,8 @@ fn brief_second_supervisor_stops_and_starts_nothing() {
     }));
 }
 
-/// A task may be reported as lost before the worker report that shows the restart.
+/// A task can be reported as lost before the worker's report shows that the worker restarted. The loss must
+/// not count as a failure.
 #[test]
 fn task_lost_in_a_worker_restart_does_not_count_as_a_failure() {
     for when in [RestartWhen::OnFailure, RestartWhen::Always] {
@@ -217,7 +219,8 @@ fn duplicate_of_the_same_attempt_is_stopped() {
     assert_eq!((world.running(false).len(), world.node_of(0)), (1, own.place.map(|place| place.node)));
 }
 
-/// Another supervisor started the extra task during a network partition, and its record did not survive.
+/// Another supervisor started an extra task during a network partition, and the task's record did not
+/// survive. The task must be found and stopped.
 #[test]
 fn task_without_a_record_is_found_and_stopped() {
     for (own, unrecorded) in [(2, 1), (2, 2), (2, 3)] {
@@ -227,7 +230,8 @@ fn task_without_a_record_is_found_and_stopped() {
         let (tag, here) = (world.record(0).tag(), world.node_of(0).unwrap());
         assert_eq!(tag.attempt, Attempt(own));
         let other = id(if here == id("a") { "b" } else { "a" });
-        // Suspend the one-attempt check, because only a periodic listing finds the duplicate.
+        // This call postpones the check for duplicate attempts, because only a periodic listing finds this
+        // duplicate.
         world.set_answers_listings(true);
         let second = Tag { attempt: Attempt(unrecorded), ..tag.clone() };
         world.worker(other.as_str()).tasks.insert(TaskName(Bytes::from_static(b"unrecorded")), second);
@@ -237,8 +241,8 @@ fn task_without_a_record_is_found_and_stopped() {
     }
 }
 
-/// Another control node supervised the job in the meantime, and started the same attempt on a different
-/// worker.
+/// A start response arrives late, after another control node has started the same attempt on a different
+/// worker. The current task must not be affected.
 #[test]
 fn late_response_from_another_worker_does_not_affect_the_current_task() {
     let mut world = World::new(&["a", "b"], spec(Count::Exactly(1)));
@@ -257,7 +261,8 @@ fn late_response_from_another_worker_does_not_affect_the_current_task() {
     assert_eq!(world.running(false), [(own.tag(), here)]);
 }
 
-/// Applications written for earlier versions do not pass the responding worker.
+/// Applications written for earlier versions do not pass the responding worker, so the worker in the record
+/// is assumed.
 #[test]
 #[allow(deprecated, reason = "tests the deprecated method")]
 fn response_without_a_worker_is_attributed_to_the_recorded_worker() {
@@ -273,8 +278,9 @@ fn response_without_a_worker_is_attributed_to_the_recorded_worker() {
     assert_eq!((world.record(0).state, &world.record(0).place), (InstanceState::Running, &place));
 }
 
-/// The supervisor lost the worker long ago. While it was suspended, the worker returned and ran tasks for
-/// another supervisor, and is now about to reconnect.
+/// The supervisor lost the worker long ago and was then suspended. Meanwhile the worker returned and ran
+/// tasks for another supervisor, and it is now about to reconnect. The `stop-after` time must count from the
+/// takeover of the job, so the task is not replaced.
 #[test]
 fn new_supervisor_waits_for_stop_after_from_the_takeover() {
     let mut job = spec(Count::Exactly(1));

@@ -325,8 +325,8 @@ proptest! {
         check_convergence(Count::Exactly(count), policies, steps);
     }
 
-    /// An external stop never costs the job an instance, and a drain never takes down more instances than the
-    /// update policy allows.
+    /// An external stop never permanently reduces the job's instance count, and a drain never takes down more
+    /// instances than the update policy allows.
     #[test]
     fn job_keeps_its_count_despite_external_stops(
         count in 1..6_usize,

@@ -88,8 +88,8 @@ fn scaling_down_stops_and_deletes_the_highest_indexes() {
     assert_eq!(world.starts.len(), 5, "the remaining instances must not be restarted");
 }
 
-/// A stopping worker exits just after its last task ends. The outcome of a start in flight to it would stay
-/// unknown forever.
+/// No task may be started on a stopping worker. The worker exits just after its last task ends, so the
+/// outcome of a start in flight would stay unknown forever.
 #[test]
 fn nothing_is_started_on_a_stopping_worker() {
     let mut world = World::new(&["a"], spec(Count::Exactly(1)));
@@ -126,7 +126,8 @@ fn failures_back_off_until_the_restart_limit_is_reached() {
     assert_eq!(world.record(0).failures, 0);
 }
 
-/// The worker remembers the attempts of a deleted instance, and refuses their numbers.
+/// The worker remembers the attempts of a deleted instance, and refuses their numbers. The recreated instance
+/// must get past those numbers quickly.
 #[test]
 fn recreated_instance_skips_old_attempt_numbers_quickly() {
     let mut world = World::new(&["a"], spec(Count::Exactly(1)));
@@ -142,7 +143,8 @@ fn recreated_instance_skips_old_attempt_numbers_quickly() {
     assert_eq!(world.node_of(0), Some(id("a")), "{:?}", world.record(0));
 }
 
-/// A worker's report may be false or stale.
+/// A worker reports a later attempt of an instance that runs elsewhere. The running attempt must be kept,
+/// because the report may be false or stale.
 #[test]
 fn running_attempt_is_not_abandoned_on_another_workers_report() {
     let mut world = World::new(&["a"], spec(Count::Exactly(1)));

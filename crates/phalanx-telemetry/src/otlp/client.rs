@@ -1,4 +1,5 @@
-//! The exporter's HTTP client: the workspace's existing reqwest with ring, running on the caller's runtime.
+//! The exporter's HTTP client. It uses reqwest with ring, like the rest of the workspace, and runs on the
+//! caller's runtime.
 
 use std::fs;
 use std::path::PathBuf;

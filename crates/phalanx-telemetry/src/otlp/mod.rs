@@ -62,17 +62,17 @@ pub enum OtlpError {
     Client(#[from] ClientError),
 }
 
-/// The environment variables for the collector's URL: the full URL for traces, and the base URL for all
-/// signals.
+/// The environment variable for the collector's full URL for traces. `ENDPOINT` is the one for the base URL
+/// of all signals.
 const TRACES_ENDPOINT: &str = "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT";
 const ENDPOINT: &str = "OTEL_EXPORTER_OTLP_ENDPOINT";
 
-/// The environment variables for the export timeout of a batch, and its default, in milliseconds.
+/// The environment variables for the export timeout of a batch, in milliseconds. `TIMEOUT` is the default.
 const TIMEOUTS: [&str; 2] = ["OTEL_EXPORTER_OTLP_TRACES_TIMEOUT", "OTEL_EXPORTER_OTLP_TIMEOUT"];
 const TIMEOUT: usize = 10_000;
 
-/// The environment variables for the queue size, the batch size and the batch delay in milliseconds, each
-/// with OpenTelemetry's default.
+/// The environment variable for the queue size, with OpenTelemetry's default. `BATCH` and `DELAY` are the
+/// same for the batch size and the batch delay in milliseconds.
 const QUEUE: (&str, usize) = ("OTEL_BSP_MAX_QUEUE_SIZE", 2_048);
 const BATCH: (&str, usize) = ("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", 512);
 const DELAY: (&str, usize) = ("OTEL_BSP_SCHEDULE_DELAY", 5_000);

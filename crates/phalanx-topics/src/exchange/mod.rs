@@ -41,7 +41,8 @@ pub struct Subscribed {
     /// Whether the subscriber had no subscription to this filter before.
     pub is_new: bool,
     /// A receipt that is settled once all live control nodes know of the subscription, or after two seconds.
-    /// Messages published after that reach the subscriber. `None` if there is nothing to wait for.
+    /// Messages published after the receipt is settled reach the subscriber. `None` if there is nothing to
+    /// wait for.
     pub waiting: Option<Receipt>,
 }
 
@@ -113,7 +114,8 @@ pub struct Exchange {
     receipts: u64,
     /// The last epoch assigned to a peer. Incremented whenever a peer is added.
     last_epoch: u64,
-    /// The sequence numbers received from removed peers, kept to detect duplicates if the same boot returns.
+    /// The sequence numbers received from removed peers, kept to detect duplicates if a peer returns without
+    /// having restarted.
     removed_peers: VecDeque<(Boot, Received)>,
     last_sender: Option<NodeId>,
     counters: status::Counters,
@@ -396,8 +398,8 @@ impl Exchange {
 const TOPIC: &str = "$phalanx/mark";
 
 impl Exchange {
-    /// Queues a mark for `nodes`, behind every message published here so far. If this node is among them, its
-    /// mark is appended to `deliveries`. Returns `false` and queues nothing if any of the nodes is
+    /// Queues an ordering mark for `nodes`, behind every message published here so far. If this node is among
+    /// them, its mark is appended to `deliveries`. Returns `false` and queues nothing if any of the nodes is
     /// unreachable.
     pub fn mark(&mut self, mark: Bytes, nodes: &[NodeId], deliveries: &mut Vec<Delivery>) -> bool {
         let Ok(topic) = TopicName::new(TOPIC) else { return false };
@@ -435,8 +437,9 @@ fn delivery(message: Arc<Message>) -> Delivery {
 
 // Peer membership, and the requests and responses between control nodes.
 
-/// The number of deliveries after which the rest of a request is left for a resend. One request can hold
-/// thousands of messages, each for thousands of subscribers. The last message may exceed the limit.
+/// The number of deliveries after which this node stops processing a request, and lets the sender resend the
+/// remaining messages. The limit is needed because one request can hold thousands of messages, each for
+/// thousands of subscribers. The deliveries of the last message processed can exceed it.
 const DELIVERIES_MAX: usize = 64 << 10;
 
 /// The number of removed peers whose received sequence numbers are remembered.
@@ -499,7 +502,7 @@ impl Exchange {
     ) -> Option<Bytes> {
         let request: SyncRequest<'_> = wire::decode(body)?;
         let boot = self.me.generation;
-        // One of the two nodes may have outdated membership.
+        // The sender may be unknown here, because one of the two nodes can have outdated membership.
         let peer = self.peers.get_mut(&request.from.node).filter(|peer| peer.boot == request.from);
         let is_known = request.to == boot
             && peer.is_some_and(|peer| peer.accept_request(request.epoch, request.request));
@@ -546,8 +549,8 @@ impl Exchange {
         Some(wire::encode(&response))
     }
 
-    /// Settles the subscriptions that all peers have learned of or that have timed out, and drops the route
-    /// changes that all peers have received.
+    /// Settles the receipts of the subscriptions that all peers have learned of or that have timed out. Also
+    /// drops the route changes that all peers have received.
     fn settle_subscribers(&mut self, now: Now) {
         let available = self.peers.values().filter(|peer| peer.is_available());
         let known = available.map(|peer| peer.synced_until().unwrap_or(0)).min();

@@ -29,8 +29,8 @@ pub struct ExchangeStatus {
     /// The number of retained-message updates from other control nodes that this node rejected. Indicates a
     /// wrong clock or a faulty node.
     pub retained_refused: u64,
-    /// The number of control nodes that are sent every message because the peers together use too many filter
-    /// shapes.
+    /// The number of control nodes that are sent every message, because the peers' filters together use too
+    /// many wildcard patterns (shapes).
     pub nodes_sent_all: u64,
     /// The total size in bytes of the messages queued for other control nodes.
     pub outbox_bytes: u64,

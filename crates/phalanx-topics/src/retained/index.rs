@@ -110,7 +110,8 @@ fn step(filter: &Filter, key: &str) -> Step {
         return Step::Seek("%".to_owned());
     }
     let mut levels = key.split(END);
-    // The offset of the current level, and the end of the last level that a `+` matched.
+    // `begin` is the offset of the current level. `wildcard_end` is the end of the last level that a `+`
+    // matched.
     let (mut begin, mut wildcard_end) = (0, None);
     for wanted in filter.as_str().split('/') {
         if wanted == "#" {

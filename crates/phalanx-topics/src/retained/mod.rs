@@ -34,9 +34,9 @@ struct Caps {
 
 const CAPS: Caps = Caps { messages: 262_144, bytes: 256 << 20 };
 
-/// The limits of the metadata table, which must be the same on all nodes. Tombstones last an hour, so the
-/// limits allow as many tombstones as messages, all in one log. Writes to the same topic by several nodes
-/// coexist for a few minutes.
+/// The limits of the metadata table, which must be the same on all nodes. Tombstones last an hour, so one
+/// node's log has capacity for all messages and as many tombstones. The limits also allow for writes to the
+/// same topic by several nodes, which coexist for a few minutes.
 const LIMITS: Limits =
     Limits { log_records_max: 2 * CAPS.messages, log_bytes_max: 512 << 20, total_bytes_max: 1 << 30 };
 
@@ -49,8 +49,8 @@ const WRITTEN_BYTES_MAX: usize = LIMITS.total_bytes_max / 4 * 3;
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 const EXPIRED_MAX: usize = 4_096;
 
-/// The maximum number of unpolled updates. Only the initial sync with another node brings more at once, and
-/// subscribers wait for that sync anyway.
+/// The maximum number of replicated messages that wait for `poll_update`. Only the initial sync with another
+/// node brings more at once, and subscribers wait for that sync anyway.
 const UPDATES_MAX: usize = 4_096;
 
 /// The delay before rechecking an expired message that its origin node has not removed yet.
@@ -271,8 +271,8 @@ impl Retained {
         Ok(())
     }
 
-    /// Returns the table key of a topic. Topics can be longer than keys, so the key is a 160-bit hash. That
-    /// is long enough that a client cannot find a collision to overwrite a topic that it may not write to.
+    /// Returns the table key of a topic. Topics can be longer than keys, so the key is a 160-bit hash. At
+    /// that length, a client cannot find a collision and use it to overwrite a topic without permission.
     fn key(&self, topic: &TopicName) -> Key {
         let hash = blake3::hash(topic.as_str().as_bytes()).to_hex();
         Key::new(self.table.clone(), &hash[..40]).expect("40 hex digits are a valid key name")
@@ -340,8 +340,8 @@ impl Retained {
         }
     }
 
-    /// Removes the expired messages that are in this node's own log. Otherwise every node would write a
-    /// tombstone for each message.
+    /// Removes the expired messages that are in this node's own log. Other messages are left to their origin
+    /// node, so that only one node writes a tombstone for each.
     fn expire(&mut self, now: Now) {
         let unix_ms = self.cluster_time(now).unix_ms;
         for _ in 0..EXPIRED_MAX {

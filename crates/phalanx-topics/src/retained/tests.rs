@@ -118,7 +118,7 @@ fn expired_message_is_hidden_and_removed_by_one_node() {
     for node in &cluster.nodes[1..] {
         assert_eq!((node.size(), node.expiry_checks.len()), ((0, 0), 0));
     }
-    // Two messages, one entry adopted from the departed node, and two tombstones.
+    // Expect five writes: two messages, one entry adopted from the departed node, and two tombstones.
     let written: u64 = cluster.nodes[1].metadata.digest().iter().map(|log| log.known).sum();
     assert_eq!(written, 5);
 }
@@ -161,7 +161,8 @@ fn retained_messages_survive_a_full_cluster_restart() {
     assert_eq!(later.visible("#"), ["a=x"]);
 }
 
-/// The restore makes more changes than the metadata store reports individually.
+/// Restoring this snapshot makes more changes than the metadata store reports individually. Every message
+/// must still be indexed.
 #[test]
 fn large_snapshot_is_indexed_completely() {
     let mut cluster = Cluster::new(1);

@@ -1,7 +1,8 @@
 //! The routing table: the filter fingerprints that other nodes have announced.
 //!
-//! The table maps each fingerprint to the set of nodes that announced it. A topic is looked up once per
-//! shape. A chance collision only causes a message to be forwarded to a node that then drops it.
+//! The table maps each fingerprint to the set of nodes that announced it. A topic is looked up once per shape
+//! (a filter's level count and wildcard positions). A chance collision only causes a message to be forwarded
+//! to a node that then drops it.
 
 mod nodes;
 
@@ -15,8 +16,8 @@ pub(crate) use nodes::{NodeSet, PeerIndex};
 use crate::fingerprint::{Fingerprint, FingerprintMap, Hasher, Levels, Probe, Shape};
 use crate::subscriptions::RouteChecksum;
 
-/// The maximum number of shapes looked up per topic. A node whose shapes would exceed it is sent every
-/// message.
+/// The maximum number of filter shapes looked up per topic. A node whose shapes would exceed the limit is
+/// sent every message.
 const SHAPES_MAX: usize = 256;
 
 /// The routes of all other nodes.
@@ -118,7 +119,7 @@ impl Routes {
             }
         }
         if known.shapes != shapes {
-            // One shape over the limit is enough to detect that it is exceeded.
+            // Keep one shape more than the limit, which is enough to detect that the limit is exceeded.
             known.shapes = shapes.iter().take(SHAPES_MAX + 1).copied().collect();
             self.rebuild_probes();
         }

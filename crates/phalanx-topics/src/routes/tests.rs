@@ -118,7 +118,8 @@ fn table_bytes(routes: &Routes) -> usize {
 #[test]
 fn route_uses_at_most_forty_bytes() {
     let mut routes = Routes::new(hasher());
-    // One route more than the next smaller table holds, which gives the lowest load factor during growth.
+    // Use one route more than the next smaller hash table holds. That is the lowest load factor that a
+    // growing table has.
     let count = (1 << 17) / 8 * 7 + 1;
     let all: Vec<Fingerprint> =
         (0..count).map(|n: u64| Fingerprint(n.wrapping_mul(0x9e37_79b9_7f4a_7c15))).collect();

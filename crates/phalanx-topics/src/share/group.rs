@@ -38,14 +38,14 @@ pub(super) struct Group {
     /// This node's credit in the weighted round robin: how far it is behind its share of messages.
     credit: i64,
     pub(super) queue: Queue,
-    /// The nodes whose last report said that no local member is ready. They are notified when one becomes
-    /// ready.
+    /// The nodes that were last told that no local member is ready. They are notified when one becomes ready.
     pub(super) reported_full: BTreeSet<NodeId>,
     /// The nodes that have acknowledged a status report for this group.
     pub(super) known_at: BTreeSet<NodeId>,
     /// The receipts of new members that wait until all nodes know the group.
     pub(super) subscribers: Vec<Receipt>,
-    /// The replay buffer position at which this node learned of the group. Earlier messages missed it.
+    /// The replay buffer position at which this node learned of the group. Messages before this position were
+    /// not offered to the group.
     pub(super) known_since: u64,
 }
 
@@ -56,7 +56,8 @@ struct Member {
     is_denied: bool,
     is_connected: bool,
     is_ready: bool,
-    /// The value of the group's turn counter when the member last received a message.
+    /// The value of `Group::turns` when the member last received a message. The member with the lowest value
+    /// is served next.
     turn: u64,
 }
 

@@ -1,10 +1,10 @@
 //! Shared subscriptions: each message goes to one member of each matching share group, on any node.
 //!
-//! The node on which a message is published assigns it. That node knows the groups of all nodes and where
-//! members are ready. It picks a node and forwards the message, and the receiver either delivers it to its
-//! next member in turn or refuses it. If no member is ready, the message is queued on the publishing node
-//! until a node reports a ready member. Messages that a member leaves unacknowledged when it disconnects are
-//! treated as if they had been published on its node.
+//! A message is assigned by the node on which it is published. That node knows the groups of all nodes and
+//! which nodes have ready members. It picks a node and forwards the message, and the receiver either delivers
+//! it to its least recently served member or refuses it. If no member is ready, the message is queued on the
+//! publishing node until a node reports a ready member. Messages that a member leaves unacknowledged when it
+//! disconnects are treated as if they had been published on the member's node.
 
 mod group;
 mod peer;
@@ -33,8 +33,9 @@ use crate::subscriptions::Subscriptions;
 /// The maximum number of share groups in a cluster.
 const GROUPS_MAX: usize = 64 << 10;
 
-/// The number of filter shapes at which groups with a new `+` shape are rejected. Each shape adds a lookup
-/// for every message on every node.
+/// The maximum number of filter shapes (level count and wildcard positions). At the limit, a group whose
+/// filter has a new shape with `+` is rejected, because each shape adds a lookup for every message on every
+/// node.
 const SHAPES_MAX: usize = 64;
 
 /// The longest that a new member waits for other nodes to learn of its group.
@@ -66,7 +67,8 @@ pub(crate) struct Shares {
     peers: BTreeMap<NodeId, Peer>,
     /// The last epoch assigned to a peer. Incremented whenever a peer is added.
     last_epoch: u64,
-    /// The sequence numbers received from removed peers, kept to detect duplicates if the same boot returns.
+    /// The sequence numbers received from removed peers, kept to detect duplicates if a peer returns without
+    /// having restarted.
     removed_peers: VecDeque<(Boot, Received)>,
     /// The version of the last group status report that this node sent.
     version: u64,
@@ -271,7 +273,8 @@ impl Shares {
         }
     }
 
-    /// Delivers a message to the local member whose turn it is. The caller ensures that one is ready.
+    /// Delivers a message to the least recently served local member that is ready. The caller ensures that
+    /// there is one.
     fn deliver_locally(&mut self, at: usize, message: Arc<Message>) {
         let group = &mut self.groups[at];
         let Some(delivery) = group.take_turn(message) else { return };

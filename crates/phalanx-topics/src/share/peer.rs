@@ -262,8 +262,8 @@ impl Peer {
         ResponseOutcome { known: groups, accepted, returned }
     }
 
-    /// Returns the messages that can be reassigned while the peer is unreachable. QoS 2 messages that it may
-    /// have received stay until it responds or leaves the cluster.
+    /// Removes and returns the messages that can be reassigned while the peer is unreachable. QoS 2 messages
+    /// that the peer might have received stay assigned until it responds or leaves the cluster.
     pub(super) fn reclaim(&mut self) -> Vec<Assignment> {
         let unacked = mem::take(&mut self.unacked);
         let (kept, mut returned): (Vec<Assignment>, Vec<Assignment>) =

@@ -59,7 +59,8 @@ impl Shares {
             Answer::Reply(bytes) => wire::decode::<ShareResponse<'_>>(bytes),
             Answer::Failed => None,
         };
-        // A different boot of the node has processed nothing. A membership update will report it soon.
+        // If another generation of the node responded, it has not processed the request. A membership update
+        // will report the restart soon.
         let Some(response) =
             response.filter(|response| response.is_known && response.boot == peer.boot.generation)
         else {
@@ -97,7 +98,7 @@ impl Shares {
     pub(crate) fn handle_request(&mut self, now: Now, body: &Bytes) -> Option<Bytes> {
         let request: ShareRequest<'_> = wire::decode(body)?;
         let (boot, from) = (self.me.generation, &request.from.node);
-        // One of the two nodes may have outdated membership.
+        // The sender may be unknown here, because one of the two nodes can have outdated membership.
         let peer = self.peers.get_mut(from).filter(|peer| peer.boot == request.from);
         let peer = peer.filter(|_| request.to == boot);
         let Some(peer) =
@@ -232,8 +233,8 @@ impl Shares {
         status
     }
 
-    /// Restarts the group list for a peer that says that it has none of this node's groups although it
-    /// acknowledged them.
+    /// Sends this node's group list again if a peer that had acknowledged the list now reports that it has
+    /// none of it.
     fn resync_if_needed(&mut self, node: &NodeId, knows: bool) {
         if !knows && self.peers.get(node).is_some_and(Peer::has_begun) {
             let groups = self.own_groups();

@@ -26,8 +26,8 @@ impl Queue {
     /// Appends a message. Returns the number of QoS 1 and 2 messages that were dropped to make space.
     pub(super) fn push(&mut self, message: Arc<Message>, has_connected: bool) -> u64 {
         let mut lost = 0;
-        // Drop only one message per push, so that a long queue is not truncated as soon as the members
-        // disconnect.
+        // Drop at most one message per push. A queue that grew past the limit while members were connected is
+        // thus not truncated as soon as they disconnect.
         if !has_connected && self.waiting.len() >= MESSAGES_MAX {
             lost += self.drop_oldest();
         }

@@ -10,7 +10,7 @@ use crate::wire::WireMessage;
 /// A share group request: status reports for the sender's groups, and messages for the receiver's members.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct ShareRequest<'a> {
-    /// The boot of the sending node.
+    /// The name and generation of the sending node.
     pub(super) from: Boot,
     /// The generation of the receiving node that the request is meant for.
     pub(super) to: Generation,

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use crate::filter::Filter;
 use crate::fingerprint::{Fingerprint, FingerprintMap, Hasher, Shape};
 
-/// The maximum number of shapes that a node announces, not counting the widened ones (one per number of
-/// levels). A real fleet of devices needs few; more suggest abusive clients.
+/// The maximum number of filter shapes that a node announces, not counting the widened ones (one per number
+/// of levels). A real fleet of devices needs few shapes, so exceeding the limit suggests abusive clients.
 pub(crate) const EXACT_SHAPES_MAX: usize = 64;
 
 /// The routes that were added and removed since an earlier point.

@@ -1,7 +1,8 @@
 //! The subscriptions on this node.
 //!
-//! The subscribers of one filter form a *group*. A topic finds its groups by fingerprint, with one lookup per
-//! shape in use. The filter text is then checked, so a collision never causes a wrong delivery.
+//! The subscribers of one filter form a *group*. The groups for a topic are found by fingerprint, with one
+//! lookup per filter shape in use. The filter text is then checked, so a collision never causes a wrong
+//! delivery.
 
 mod announced;
 
@@ -30,7 +31,8 @@ pub(crate) struct Subscriptions {
     /// Maps a subscriber and a group to the subscriber's position in the group's `members`.
     positions: BTreeMap<(SubscriberId, usize), usize>,
     announced: Announced,
-    /// The number of groups that are announced with a widened route.
+    /// The number of groups whose route is widened, that is, announced as the filter's literal prefix
+    /// followed by `#`.
     widened: usize,
 }
 
@@ -206,7 +208,7 @@ impl Subscriptions {
             let first = self.by_fingerprint.get(&levels.at(probe)?)?;
             self.chain(*first).find(|at| {
                 let group = &self.groups[*at];
-                // A colliding group of another shape is found by that shape's probe.
+                // Skip a colliding group of another shape, because the lookup for that shape finds it.
                 group.exact.shape == probe.shape && group.filter.matches(topic)
             })
         })
@@ -234,7 +236,8 @@ impl Subscriptions {
     ) {
         let members = &self.groups[largest].members;
         let position_of = |subscriber| self.positions.get(&(subscriber, largest)).copied();
-        // No Local may have excluded the publisher, which shifts the later positions.
+        // The No Local option may have excluded the publisher's own delivery, which shifts the later
+        // positions.
         let left_out = from.and_then(position_of).filter(|position| !members[*position].wants(from));
         let end = out.len();
         others.sort_by_key(|delivery| delivery.to);

@@ -69,7 +69,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    /// Runs with both a deliberately colliding hasher and a real one.
+    /// The property must hold with both a deliberately colliding hasher and a real one.
     #[test]
     fn subscriber_gets_one_delivery_for_all_its_matching_filters(
         steps in prop::collection::vec(step(), 1..60),

@@ -102,8 +102,8 @@ proptest! {
         prop_assert_eq!(done, published.into_iter().collect::<Vec<_>>());
     }
 
-    /// Adds partitions and restarts. A message may then be processed twice, and a restart loses the messages
-    /// on that node, but no other message may be lost.
+    /// Loses requests and responses, partitions the network and restarts nodes. A message can then be
+    /// processed twice, and a restart loses the messages on that node. No other message may be lost.
     #[test]
     fn group_loses_no_message_unless_a_node_restarts(steps in steps(true)) {
         let mut cluster = Cluster::new(3);

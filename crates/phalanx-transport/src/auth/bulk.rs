@@ -12,7 +12,7 @@ use crate::network::ByteStream;
 const NAME_BYTES: usize = 16;
 /// The length of the HMAC key that authenticates a bulk connection.
 pub(crate) const KEY_BYTES: usize = 32;
-/// The label with which the QUIC exporter derives the key for a name.
+/// The TLS exporter label with which the QUIC connection derives the HMAC key for a bulk connection's name.
 pub(crate) const KEY_LABEL: &[u8] = b"EXPORTER-phalanx/1-annex";
 
 /// The random, single-use name that matches a bulk connection to its link.
@@ -127,7 +127,7 @@ mod tests {
         let answer = async move {
             let mut channel = BytesChannel(&mut b);
             let message = channel.receive().await.ok().unwrap();
-            // Send the dialler's own tag back.
+            // Send the dialler's own tag back to it. The dialler must reject the tag.
             channel.send(&message[NAME_BYTES..]).await.ok().unwrap();
         };
         let (dialled, ()) = tokio::join!(authenticate_outgoing(&mut a, &NAME, &[1; 32], &[3; 32]), answer);

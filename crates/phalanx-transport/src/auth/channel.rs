@@ -14,8 +14,8 @@ use crate::handshake::{End, MESSAGE_BYTES_MAX};
 use crate::mux::wire::{CLOSE, CLOSE_BYTES_MAX, Content, HANDSHAKE, HEADER_BYTES, Header, Transmit};
 use crate::network::ByteStream;
 
-/// How long to wait for the close that explains why the handshake stream ended. Its packet may arrive after
-/// the end of the stream, or be lost once.
+/// How long to wait for the connection close that explains why the handshake stream ended. The close packet
+/// may arrive after the end of the stream, or be lost once.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The reason why a handshake message could not be sent or received.

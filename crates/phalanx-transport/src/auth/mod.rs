@@ -40,7 +40,7 @@ pub(crate) use link_registry::LinkRegistry;
 /// Runs the handshakes of an endpoint and holds the state that they share.
 pub(crate) struct Authenticator {
     pub(crate) local: LocalNode,
-    /// The generation of this node's previous boot, once it is known.
+    /// The generation that this node had before its last restart, once it is known.
     pub(crate) previous: OnceLock<Generation>,
     /// The wire versions that this node advertises.
     pub(crate) wire: WireRange,
@@ -116,7 +116,8 @@ impl Authenticator {
         let (handshake, outcome) = self.run(End::Acceptor, &self.credential, &connection, deadline).await;
         let sent_verdict = matches!(outcome, Err(AuthError::Local(HandshakeError::Refused(_))));
         if sent_verdict {
-            // Closing now could discard the verdict before the dialler has read it.
+            // Wait for the dialler to close. Closing first could discard the refusal before the dialler has
+            // read it.
             let _ = timeout_at(deadline, connection.closed()).await;
         }
         match self.finish(End::Acceptor, connection, HandshakeInfo::from_handshake(&handshake), outcome) {
@@ -208,8 +209,8 @@ impl Authenticator {
         if let Err(error) = &outcome
             && !matches!(error, AuthError::Local(HandshakeError::Refused(_)))
         {
-            // Close before dropping the channel ends the stream. A peer that saw the end of the stream first
-            // would not know the reason.
+            // Close the connection before the channel is dropped, which ends the handshake stream. A peer
+            // that saw the end of the stream first would not know the reason.
             refuse(connection, error);
         }
         (handshake, outcome)
@@ -383,7 +384,8 @@ impl Authenticator {
             Err(error) => {
                 match &error {
                     AuthError::Local(HandshakeError::Refused(_)) if end == End::Acceptor => {
-                        // Closing now could discard the verdict before the dialler has read it.
+                        // Wait for the dialler to close. Closing first could discard the refusal before the
+                        // dialler has read it.
                         let _ = timeout_at(deadline, channel.closed()).await;
                     }
                     AuthError::Local(error) => {

@@ -20,8 +20,8 @@ use crate::quic::carrier::QuicCarrier;
 /// How long opening a bulk stream waits for a bulk connection, in addition to the round trips. This allows
 /// for a busy peer. After that it is better to start the transfer over QUIC.
 const SETUP_GRACE: Duration = Duration::from_millis(300);
-/// The number of round trips allowed for setting up a bulk connection: the name, TCP, TLS and the tags, plus
-/// one for a lost packet.
+/// The number of round trips allowed for setting up a bulk connection. It covers sending the connection's
+/// name, the TCP and TLS handshakes, the authentication tags, and one lost packet.
 const ROUND_TRIPS: u32 = 6;
 /// How long bulk streams stay on QUIC after a bulk connection could not be established. Firewalls rarely
 /// change, and each attempt delays one transfer.
@@ -29,9 +29,9 @@ const RETRY_BACKOFF: Duration = Duration::from_secs(300);
 /// The maximum number of bulk connections per link, counting the current one and those about to close.
 /// Further ones are rejected.
 const CONNECTIONS_MAX: usize = 4;
-/// The idle time after which no new stream is opened on a bulk connection. The peer sees the idle period
-/// start slightly earlier or later, and waits a little longer before it closes the connection, so a new
-/// stream never races with the close.
+/// The idle time after which no new stream is opened on a bulk connection. The connection itself is closed a
+/// little later. The two ends see the idle period start at slightly different times, and the extra delay
+/// keeps a new stream from racing with the close.
 pub(super) const IDLE_MAX: Duration = Duration::from_secs(30);
 
 /// The slot for a link's bulk connection, which may be empty.
@@ -216,7 +216,7 @@ impl BulkSlot {
         let is_finished = timeout(SETUP_GRACE + ROUND_TRIPS * link.round_trip(), finished).await.is_ok();
         if !is_finished {
             tracing::debug!(remote = %link.remote(), "no bulk connection was established in time; bulk streams use QUIC");
-            // The attempt may still succeed, and the connection is then used.
+            // The attempt may still succeed after this timeout, in which case its connection is used.
             self.finish_attempt();
         }
         self.state().current.clone()

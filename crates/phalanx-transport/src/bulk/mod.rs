@@ -49,8 +49,7 @@ use crate::tcp::{Secured, TcpSide};
 /// without bulk connections refuse such a stream.
 pub(crate) const SIGNAL: u8 = 0x40;
 
-/// The maximum number of signal streams that a peer may have open. One is enough to request a bulk
-/// connection.
+/// The maximum number of streams for negotiating a bulk connection that a peer may have open. One is enough.
 pub(crate) const SIGNALS_MAX: u16 = 1;
 
 /// Dials and accepts the bulk connections of all links of an endpoint.
@@ -133,7 +132,8 @@ impl BulkConnector {
     pub(crate) async fn incoming(&self, mut secured: Secured, deadline: Instant) {
         let remote = canonical(secured.route.remote);
         let Some(exporter) = secured.exporter else { return };
-        // A peer that guesses a name can only invalidate it.
+        // A peer that guesses a name can only invalidate that name. It cannot attach to the link without the
+        // key.
         let link = |name: &Name| self.expected().remove(name).and_then(|link| link.upgrade());
         let key = |name: &Name| link(name).and_then(|link| Some((link.bulk_key(name)?, link)));
         match timeout_at(deadline, authenticate_incoming(&mut secured.io, key, &exporter)).await {

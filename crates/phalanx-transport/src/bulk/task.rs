@@ -58,8 +58,9 @@ pub(super) fn serve(
                         return mux.close(CloseReason::Violation);
                     }
                     Err(_lost) => {
-                        // This is the first sign that the peer's process has died. If so, its host answers
-                        // the ping with ICMP: see `evidence`.
+                        // A lost bulk connection can be the first sign that the peer's process has died. Ping
+                        // the peer: if it is dead, its host answers with ICMP port unreachable (see
+                        // `evidence`).
                         if let Some(link) = link.upgrade() {
                             link.ping();
                         }

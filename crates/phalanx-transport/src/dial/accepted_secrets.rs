@@ -1,4 +1,4 @@
-//! The order in which a dial tries several secrets. No I/O and no clock.
+//! The order in which a dial tries several secrets. This module does no I/O and reads no clock.
 //!
 //! During a secret rotation, some nodes know only the older secret and reject the current one. The secret
 //! that a peer accepted is tried first for a while, so that only one handshake is wasted.

@@ -135,7 +135,7 @@ impl Dialler {
         let on_connected = || connected.notify_one();
         let on_response = || {
             responded.notify_one();
-            // Fails if it is already set.
+            // The result is ignored, because `set` fails only if the value is already set.
             let _ = answered.set(());
         };
         let (mut attempts, mut next_at, mut failed) = (FuturesUnordered::new(), Instant::now(), None);

@@ -1,4 +1,4 @@
-//! The order in which a dial tries the transports. No I/O and no clock.
+//! The order in which a dial tries the transports. This module does no I/O and reads no clock.
 //!
 //! QUIC comes first by default. If QUIC failed and another transport succeeded, that transport comes first
 //! for a while. Otherwise every dial on a network without UDP would wait for QUIC.

@@ -31,7 +31,8 @@ impl Fixture {
     async fn dial(&self) -> (Result<Link, DialError>, Duration) {
         let begin = Instant::now();
         let dial = self.a.dial(self.b.local_addr());
-        // Keep accepted links. A link dropped at once may close before the dialler has read the verdict.
+        // Keep accepted links. A link dropped at once may close before the dialler has read that it was
+        // admitted.
         let mut accepted = Vec::new();
         let accept = async {
             while let Some(link) = self.b.accept().await {

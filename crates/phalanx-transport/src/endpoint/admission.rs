@@ -17,11 +17,12 @@ use crate::quic::settings::WAITING_MAX;
 use crate::tcp::TcpSide;
 
 /// The maximum number of TCP connections queued for a handshake slot. Each uses a file descriptor. On
-/// overflow, a connection from the source with the most is closed.
+/// overflow, a connection from the host with the most queued connections is closed.
 const TCP_WAITING_MAX: usize = 256;
 
-/// How long a source waits for its first handshake slot before it evicts a handshake of a source that holds
-/// more than half of all slots. Slots are freed sooner than this unless stalling peers hold them.
+/// How long a host waits for its first handshake slot before another host's handshake is aborted to free one.
+/// Only a host that holds more than half of all slots loses a handshake. Slots are normally freed sooner than
+/// this, unless stalling peers hold them.
 const EVICTION_DELAY: Duration = Duration::from_millis(500);
 
 /// The running and queued handshakes of incoming connections.
@@ -77,8 +78,8 @@ impl Admission {
         }
     }
 
-    /// Returns when to evict a handshake and from which source, if one source holds more than half of all
-    /// slots while another waits for its first.
+    /// Returns when to abort a handshake, and the host whose handshake to abort. Returns `None` unless one
+    /// host holds more than half of all slots while another waits for its first.
     pub(super) fn next_eviction(&self, half_open_max: usize) -> Option<(Instant, Source)> {
         let dominant = self.running.source_exceeding(half_open_max / 2)?;
         let first = self.next_turns().into_iter().flatten().min().filter(|turn| turn.running == 0)?;

@@ -120,12 +120,12 @@ impl Endpoint {
         Self::bind_unchecked(config, authenticator, listen, seams)
     }
 
-    /// Sets the generation of this node's previous boot, which is sent to peers in all later handshakes (see
-    /// [`Introduction::previous`](crate::Introduction::previous)). Call this before the first dial and the
-    /// first [`accept`](Self::accept). The value lasts for the endpoint's lifetime, and a second call does
-    /// nothing.
+    /// Sets the generation that this node had before its last restart, which is sent to peers in all later
+    /// handshakes (see [`Introduction::previous`](crate::Introduction::previous)). Call this before the first
+    /// dial and the first [`accept`](Self::accept). The value lasts for the endpoint's lifetime, and a second
+    /// call does nothing.
     pub fn follow(&self, previous: Generation) {
-        // Fails if it is already set.
+        // The result is ignored, because `set` fails only if the value is already set.
         let _ = self.0.authenticator.previous.set(previous);
     }
 
@@ -226,9 +226,9 @@ impl Endpoint {
         self.dial_answered(address, Some(transport), &SetOnce::new()).await
     }
 
-    /// Dials over the transport `over`, or like [`dial`](Self::dial) if it is `None`, and sets `answered` as
-    /// soon as any packet arrives from the peer. A busy peer may queue the dial from then on. Do not rely on
-    /// `answered` for anything else, because any host can forge an answer.
+    /// Dials over the transport `over`, or like [`dial`](Self::dial) if `over` is `None`. Sets `answered` as
+    /// soon as any packet arrives from the peer, after which a busy peer may still queue the handshake. Use
+    /// `answered` only as a sign of progress, because any host can forge an answer.
     ///
     /// # Errors
     /// Returns a [`DialError`] if the peer is unreachable or the handshake fails.
@@ -311,7 +311,7 @@ impl Endpoint {
         }
         let EndpointConfig { half_open_max, half_open_unchecked_max, .. } = self.0.config;
         if half_open >= half_open_unchecked_max.min(half_open_max) && !incoming.remote_address_validated() {
-            // Fails only for a validated address, which this one is not.
+            // `retry` fails only if the address is already validated, and this one is not.
             let _ = incoming.retry();
             return None;
         }

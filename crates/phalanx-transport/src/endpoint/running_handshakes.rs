@@ -33,8 +33,8 @@ impl RunningHandshakes {
         self.sources.get(&source).map_or(0, BTreeMap::len)
     }
 
-    /// Starts a handshake. A panic in it is a bug, but is caught so that it affects only that dialler,
-    /// because unauthenticated peers can reach this code.
+    /// Starts a handshake. A panic in the handshake is a bug. Because unauthenticated peers can reach this
+    /// code, the panic is caught and affects only that dialler.
     pub(super) fn begin(
         &mut self,
         source: Source,

@@ -37,7 +37,7 @@ struct Waiter<T> {
     dialler: T,
 }
 
-/// A source's claim to the next handshake slot. The smallest value wins.
+/// A host's priority for the next handshake slot. The smallest value gets the slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Turn {
     /// The number of handshakes in flight from this source.
@@ -92,8 +92,8 @@ impl<T> WaitQueue<T> {
         *self = Self::new(self.capacity);
     }
 
-    /// Returns the claim that wins the next slot. `running` gives a source's number of handshakes in flight.
-    /// The scan stops at the first source that has none.
+    /// Returns the source that gets the next handshake slot, with its priority. `running` gives a source's
+    /// number of handshakes in flight. The scan stops at the first source that has none.
     pub(super) fn next(&self, running: impl Fn(Source) -> usize) -> Option<Turn> {
         let mut next: Option<Turn> = None;
         for source in self.heads.values() {

@@ -2,9 +2,9 @@
 //! to it.
 //!
 //! A control node pings less often the more links it has, because each ping costs as much as a worker's
-//! report. A worker does not know how many other workers there are, so it adapts its idle threshold. It
-//! starts at the maximum, lowers the threshold while the control node is rarely idle for long (as one with
-//! few workers is), and doubles it after each unnecessary ping.
+//! report. A worker does not know how many other workers there are, so it adapts its idle threshold, the idle
+//! time after which it pings. The threshold starts at the maximum and doubles after each unnecessary ping. It
+//! decreases while the control node's idle periods are short, as they are in a cluster with few workers.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -17,11 +17,12 @@ use super::Evidence;
 /// The minimum idle time after which a peer is pinged.
 const THRESHOLD_MIN: Duration = Duration::from_secs(1);
 
-/// The adaptive idle threshold as a multiple of the last idle period: five quarters.
+/// The factor (5/4) by which the last idle period is multiplied to get the adaptive idle threshold.
 const MARGIN: (u32, u32) = (5, 4);
 
-/// The fraction of the adaptive threshold that remains after a shorter idle period: seven eighths. The slow
-/// decay keeps a short burst of calls from causing pings to a peer that is usually idle.
+/// The smallest fraction (7/8) of the adaptive idle threshold that remains after a short idle period. The
+/// threshold decays slowly so that a short burst of calls does not cause pings to a peer that is usually
+/// idle.
 const DECAY: (u32, u32) = (7, 8);
 
 /// The number of times a link is checked per idle threshold. Idle time counts from the first check after the
@@ -96,8 +97,8 @@ pub(crate) async fn ping_idle_peers(evidence: Weak<Evidence>, role: Role, max: D
         let fixed = (role == Role::Control).then(|| threshold(carriers.len()));
         shortest = fixed.unwrap_or(max).clamp(THRESHOLD_MIN, max.max(THRESHOLD_MIN));
         if fixed.is_some_and(|fixed| fixed >= max) {
-            // The links' keep-alives are enough, and checking thousands of links costs more than a few
-            // reports.
+            // At this threshold the links' own keep-alives are enough. Skip the check, because checking
+            // thousands of links costs more than a few worker reports.
             drop(carriers);
             sleep(max).await;
             continue;

@@ -3,7 +3,7 @@
 //! A host answers packets sent to a closed port with an ICMP port-unreachable message, which the sockets
 //! report (see [`UdpSocket::unreachable`](crate::UdpSocket::unreachable)). Any host can forge such a message,
 //! so it is only a *hint*: this end pings the peer at once, and the link is lost only if no ping is answered.
-//! A forger gains at most one small packet per second, and the loss of a link that would otherwise have
+//! At worst, a forger causes one small packet per second, and the loss of a link that would otherwise have
 //! survived a one-second outage.
 //!
 //! A dial to a closed port fails on the same hints, but only after the second one. The first may be forged or
@@ -26,8 +26,9 @@ use crate::quic::carrier::QuicCarrier;
 use probe::{Probe, Step};
 use table::{Key, Table};
 
-/// The minimum time between two hints that fail a dial. An initial packet and its retransmission are 300 ms
-/// apart, whereas a forged burst or a duplicate reply arrives faster.
+/// The minimum time between the two ICMP port-unreachable messages that fail a dial. Real ones answer an
+/// initial packet and its retransmission, which are 300 ms apart. A forged burst or a duplicate reply arrives
+/// faster.
 const HINT_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// Tracks an endpoint's links and dials, and reacts to ICMP messages that report a peer's port as closed.
@@ -53,7 +54,8 @@ impl Evidence {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Registers a link, so that ICMP hints about its peer reach it for as long as it exists.
+    /// Registers a link, so that ICMP port-unreachable messages about its peer reach it for as long as it
+    /// exists.
     pub(crate) fn watch(&self, carrier: &Arc<QuicCarrier>) {
         let address = carrier.remote();
         self.table().add_link(address, Arc::downgrade(carrier), |link| link.strong_count() > 0);
@@ -69,7 +71,8 @@ impl Evidence {
         self.table().is_gone(Instant::now(), canonical(address))
     }
 
-    /// Watches a dial to `address` for hints and answers until the returned value is dropped.
+    /// Watches a dial to `address` for ICMP port-unreachable messages and for answers, until the returned
+    /// value is dropped.
     pub(crate) fn watch_dial(self: &Arc<Self>, address: SocketAddr) -> DialWatch {
         let (sender, status) = watch::channel(DialStatus::Unreachable);
         self.dials.fetch_add(1, Ordering::Relaxed);
@@ -142,8 +145,8 @@ pub(crate) struct DialWatch {
 }
 
 impl DialWatch {
-    /// Completes when two hints have arrived at least [`HINT_INTERVAL_MIN`] apart. Until then, calls
-    /// `on_answer` when the peer answers. Must be awaited to completion.
+    /// Completes when two ICMP port-unreachable messages have arrived at least [`HINT_INTERVAL_MIN`] apart.
+    /// Until then, calls `on_answer` when the peer answers. Must be awaited to completion.
     pub(crate) async fn unreachable(&mut self, on_answer: impl Fn()) {
         let mut first = None;
         // Fails only if the sender is dropped, and the table holds it for as long as this watch exists.

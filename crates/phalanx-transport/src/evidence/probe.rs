@@ -9,9 +9,9 @@ use tokio::time::Instant;
 /// two packets.
 pub(super) const PINGS: u8 = 3;
 /// The minimum time to wait for an answer to a ping. It covers a LAN round trip and is four times the peer's
-/// acknowledgement delay (RFC 9000, section 18.2, `max_ack_delay`: 25 ms). Three pings thus take 300 ms.
-/// Workers wait that long before they look for another control node, and control nodes before they suspect
-/// one.
+/// acknowledgement delay (RFC 9000, section 18.2, `max_ack_delay`: 25 ms). Three pings thus take 300 ms. That
+/// is how long a worker waits before it looks for another control node, and how long a control node waits
+/// before it suspects a peer.
 pub(super) const PING_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// The maximum time to wait for an answer to a ping, whatever the measured round trip. Slower paths are left
 /// to the idle timeout.

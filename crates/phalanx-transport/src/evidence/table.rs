@@ -1,5 +1,6 @@
 //! An index of an endpoint's links and dials by peer address, which also limits how often links are probed.
-//! No I/O and no clock. `L` is a handle to a link, and `D` is a handle for notifying a dial.
+//! This module does no I/O and reads no clock. `L` is a handle to a link, and `D` is a handle for notifying a
+//! dial.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -14,9 +15,10 @@ const PROBES_MAX: usize = 256;
 /// cause endless pings.
 pub(super) const COOLDOWN: Duration = Duration::from_secs(1);
 /// How long dials to a peer fail immediately after it was found dead. This covers the time a node needs to
-/// find another peer. A restarted peer takes longer than this to come up, or dials this node itself.
+/// find another peer. A restarted peer is not locked out, because it either takes longer than this to come up
+/// or dials this node itself.
 pub(super) const GONE_TTL: Duration = Duration::from_secs(2);
-/// The maximum number of dead peers remembered. Each peer beyond that only costs a failed dial.
+/// The maximum number of dead peers remembered. Forgetting a dead peer only costs a failed dial.
 const GONE_MAX: usize = 1_024;
 /// The minimum number of entries at which the table is swept for dropped links.
 pub(super) const SWEEP_MIN: usize = 64;

@@ -65,7 +65,7 @@ impl fmt::Display for Step {
 /// The reason why a node refuses an authenticated peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Refusal {
-    /// The acceptor knows a later boot of the dialling node.
+    /// The acceptor knows a higher generation of the dialling node.
     #[error("a later boot of this node is known (generation {known}); use a higher generation")]
     Stale {
         /// The latest generation of the dialling node that the acceptor knows.
@@ -82,8 +82,8 @@ pub enum Refusal {
     NameTaken,
 }
 
-/// The error message for mismatched secrets. Both ends and operators show the same text, because neither end
-/// knows which secret is correct.
+/// The error message for mismatched secrets. The dialler, the acceptor and operators all see the same text,
+/// because neither end knows which secret is correct.
 pub(crate) const WRONG_SECRET: &str = "the secret is wrong: the two ends use different secrets; give both this cluster's secret, or give \
      a worker a credential derived from it";
 
@@ -163,7 +163,8 @@ impl HandshakeError {
     }
 
     /// Decodes a close received during the handshake into an error from this node's point of view. Returns
-    /// `None` for codes outside the handshake's range, and for refusals, which are only trusted in a verdict.
+    /// `None` for codes outside the handshake's range. Also returns `None` for refusals, which are trusted
+    /// only in a verdict message, after both ends have authenticated.
     pub(crate) fn decode(code: u64, detail: &[u8], local: &Hello) -> Option<Self> {
         Some(match (code, detail) {
             (0x10, _) => Self::CalledInvalid,

@@ -24,8 +24,8 @@ const SEEN_AT: u8 = 3;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Introduction {
-    /// The generation of the peer's previous boot according to its store, or `None` if the store has no
-    /// record of one.
+    /// The generation that the peer had before its last restart according to its store, or `None` if the
+    /// store has no record of one.
     pub previous: Option<Generation>,
     /// This node's address as the peer sees it: the address that the peer dialled, or the source address of
     /// this node's connection.

@@ -11,8 +11,9 @@
 //! `label ‖ direction ‖ TLS exporter ‖ dialler's hello ‖ acceptor's hello`. It is made with the key of the
 //! role that the hello claims, or of the certificate in the hello. The exporter (RFC 8446, section 7.5)
 //! differs in every TLS session, so a proof cannot be reused in another session. This defeats a man in the
-//! middle, who has two sessions. The direction prevents a node's proof from being reflected back to it. The
-//! hellos prevent forwarding the proof to another node, and version downgrades.
+//! middle, who has two sessions. Signing the direction prevents a node's proof from being reflected back to
+//! it. Signing the hellos prevents version downgrades, and keeps the proof from being forwarded to another
+//! node.
 //!
 //! The dialler authenticates first and the acceptor verifies it before answering, so a listening node never
 //! signs anything for an unauthenticated peer. The dialler does sign for an unauthenticated peer, but only
@@ -247,8 +248,9 @@ impl Handshake {
         self.certificate.as_ref()
     }
 
-    /// Returns the next expected message, or `None` once the handshake has finished. While admission is
-    /// pending this is the verdict, which the dialler must not send, so any message then fails the handshake.
+    /// Returns the next expected message, or `None` once the handshake has finished. While the acceptor's
+    /// admission decision is pending, returns the verdict. A dialler must never send a verdict, so any
+    /// message in that state fails the handshake.
     pub(crate) fn expected(&self) -> Option<Step> {
         match self.state {
             State::AwaitHello => Some(Step::Hello),
@@ -314,8 +316,8 @@ impl Handshake {
             }
         }
         if ours.certificate.is_some() && !theirs.introduction.knows_passports {
-            // A peer without certificate support would check the proof against the secret and report a wrong
-            // secret.
+            // Report a version mismatch, because a peer without certificate support would check the signature
+            // against the secret and report a wrong secret.
             return Err(HandshakeError::Version { ours: ours.wire, theirs: theirs.wire });
         }
         Ok(wire)
@@ -413,7 +415,6 @@ fn signed_bytes(end: End, exporter: &[u8; EXPORTER_BYTES], transcript: &Transcri
 #[cfg(test)]
 mod tests;
 
-// Identifies the secret that a handshake used.
 impl Handshake {
     /// Returns the ID of the secret with which both ends authenticated. Only meaningful after the handshake
     /// has succeeded.

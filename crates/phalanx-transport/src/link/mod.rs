@@ -370,8 +370,6 @@ fn memory_stream((send, recv): memory::Halves) -> (FrameSender, FrameReceiver) {
     (FrameSender::new(SendHalf::Memory(send)), FrameReceiver::new(RecvHalf::Memory(recv)))
 }
 
-// The handshake results that a link retains.
-
 /// The results of a link's handshake other than the peer's identity.
 #[derive(Default)]
 pub(crate) struct HandshakeInfo {
@@ -404,8 +402,6 @@ impl Link {
     }
 }
 
-// A weak reference to a link.
-
 /// A reference to a link that does not keep the link alive.
 pub(crate) struct WeakLink(Weak<Inner>);
 
@@ -432,8 +428,8 @@ const POLL_INTERVAL_MIN: Duration = Duration::from_millis(2);
 /// The maximum polling interval. At this interval the ping is also repeated, in case one was lost.
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(100);
 
-/// How long the peer has to answer after an ICMP hint that its port is closed, in addition to two round
-/// trips. The peer may delay an acknowledgement by 25 ms.
+/// How long the peer has to answer after an ICMP message reports its port as closed, in addition to two round
+/// trips. This allows for the 25 ms by which the peer can delay an acknowledgement.
 const HINT_GRACE: Duration = Duration::from_millis(50);
 
 impl Link {
@@ -452,7 +448,7 @@ impl Link {
                 return true;
             }
             if !is_hinted && self.hints() > hints {
-                // Any host can forge the hint, so ping the peer once more.
+                // Any host can forge the ICMP message, so ping the peer once more.
                 (is_hinted, interval) = (true, POLL_INTERVAL_MIN);
                 until = until.min(Instant::now() + HINT_GRACE + 2 * self.round_trip());
                 self.ping();
@@ -486,8 +482,8 @@ impl Link {
         }
     }
 
-    /// Returns the number of ICMP hints that the peer's port is closed. Always 0 for TCP links, which end
-    /// when the peer's process dies.
+    /// Returns the number of ICMP messages that have reported the peer's port as closed. Always 0 for TCP
+    /// links, which end when the peer's process dies.
     fn hints(&self) -> u64 {
         match &self.0.carrier {
             Carrier::Quic(quic) => quic.hints(),

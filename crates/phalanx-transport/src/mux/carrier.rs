@@ -111,7 +111,7 @@ impl MuxCarrier {
         DATAGRAM_BYTES_MAX
     }
 
-    /// Returns since when the connection has had no streams, or `None` if it has any.
+    /// Returns the time since which the connection has had no streams, or `None` if it has a stream.
     pub(crate) fn idle_since(&self) -> Option<Instant> {
         self.shared.idle_since()
     }
@@ -199,8 +199,8 @@ impl MuxSend {
         let shared = &self.carrier.shared;
         let must_notify = poll_fn(|cx| {
             let outcome = self.pipe.poll_write(cx, chunks);
-            // Checked after the waker is registered, because the loss is recorded before waiting tasks are
-            // woken.
+            // Check for a lost link only after registering the waker. The loss is recorded before waiting
+            // tasks are woken, so it cannot be missed.
             match shared.lost() {
                 Some(lost) => Poll::Ready(Err(StreamError::Link(lost))),
                 None => outcome.map_err(|refused| match refused {

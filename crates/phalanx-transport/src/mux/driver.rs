@@ -92,9 +92,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
         let _ = timeout(CLOSE_TIMEOUT, until_closed).await;
     }
 
-    /// Drives the link, and completes once it is closed and the close frame has been sent or cannot be.
-    /// Performs one read and one write before yielding. That is at most 128 KiB, or a quarter of a
-    /// millisecond on a slow core, which bounds the delay for small messages.
+    /// Drives the link. Completes once the link is closed and the close frame has been sent or cannot be
+    /// sent. Performs one read and one write before yielding, which bounds the delay for small messages:
+    /// together they move at most 128 KiB, which takes a quarter of a millisecond on a slow core.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.shared.waker.register(cx.waker());
         self.handle_mailbox();
@@ -128,7 +128,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
     /// Polls the timer and runs the core's timeouts. Returns whether the timer fired.
     fn poll_timer(&mut self, cx: &mut Context<'_>) -> bool {
         let mut timer_fired = false;
-        // The deadline usually only moves later, which is picked up when the timer fires.
+        // Reset the timer only for an earlier deadline. A later deadline, which is the usual case, is picked
+        // up when the timer fires.
         if let Some(at) = self.core.poll_timeout().filter(|at| *at < self.sleep.deadline()) {
             self.sleep.as_mut().reset(at);
         }
@@ -144,8 +145,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
     fn handle_mailbox(&mut self) {
         let mailbox = self.shared.take_mailbox();
         for pipe in mailbox.opened {
-            // The caller acquired a stream permit first, so this fails only if the link is closed, which the
-            // caller learns separately.
+            // The caller acquired a stream permit first, so `handle_open` fails only if the link is closed.
+            // The caller learns of the close separately.
             if let Some(id) = self.core.handle_open(pipe.lane) {
                 // Only the driver assigns IDs, so this cannot already be set.
                 let _ = pipe.id.set(id);

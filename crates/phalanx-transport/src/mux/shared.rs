@@ -103,7 +103,7 @@ impl Shared {
         usage.idle_since = now;
     }
 
-    /// Returns since when the connection has had no streams, or `None` if it has any.
+    /// Returns the time since which the connection has had no streams, or `None` if it has a stream.
     pub(super) fn idle_since(&self) -> Option<Instant> {
         let usage = lock(&self.usage);
         (usage.streams == 0).then_some(usage.idle_since)
@@ -124,7 +124,7 @@ impl Shared {
 
     pub(super) async fn closed(&self) -> LinkLost {
         let mut lost = self.lost.subscribe();
-        // Fails only if the sender is dropped, and `self` holds it.
+        // `wait_for` fails only if the sender is dropped, which cannot happen while `self` holds it.
         let _ = lost.wait_for(Option::is_some).await;
         self.lost().unwrap_or(LinkLost::ClosedHere(CloseReason::Dropped))
     }
@@ -139,7 +139,7 @@ impl Shared {
         }
     }
 
-    /// Updates the mailbox and wakes the driver. Once the link is lost, no driver empties the mailbox.
+    /// Updates the mailbox and wakes the driver. Requests posted after the link is lost are never processed.
     pub(super) fn post(&self, write: impl FnOnce(&mut Mailbox)) {
         write(&mut lock(&self.mailbox));
         self.waker.wake();
@@ -179,7 +179,7 @@ impl Shared {
         let mut arrivals = lock(&self.arrivals);
         let pipe = arrivals.pop_front()?;
         if !arrivals.is_empty() {
-            // Several streams may have woken only one caller, so wake the next.
+            // Several queued streams may have caused only one wake-up, so wake the next caller.
             self.arrived.notify_one();
         }
         Some(pipe)

@@ -9,9 +9,11 @@ use phalanx_base::Lane;
 /// Returns the maximum number of bytes of one stream that may be in flight or unread.
 pub(crate) const fn stream_window(lane: Lane) -> u32 {
     match lane {
-        // Carries heartbeats and related messages. Large enough for a worker's snapshot.
+        // The control lane carries heartbeats and related messages. Its window is large enough for a worker's
+        // snapshot.
         Lane::Control => 256 * 1024,
-        // As with QUIC, each Gbit/s needs 125 kB per millisecond of round trip. Requests are small.
+        // Requests are small, so a small window is enough. As with QUIC, a throughput of 1 Gbit/s needs 125
+        // kB of window per millisecond of round trip.
         Lane::Request | Lane::Event => 512 * 1024,
         // Enough for 1 Gbit/s with a 16 ms round trip.
         Lane::Bulk => 2 * 1024 * 1024,

@@ -41,8 +41,8 @@ pub(crate) struct Worker {
     pub(crate) labels: String,
     pub(crate) cpu: f64,
     pub(crate) tasks: BTreeMap<TaskName, Tag>,
-    /// The latest attempt of each instance that this boot has seen, even if the instance has since been
-    /// deleted.
+    /// The latest attempt of each instance that this worker has seen since its last restart, even if the
+    /// instance has since been deleted.
     latest: BTreeMap<Instance, Attempt>,
 }
 
@@ -61,7 +61,7 @@ pub(crate) struct World {
     pub(crate) stopped_as: EndKind,
     /// The minimum number of instances that must be running at all times.
     pub(crate) running_min: usize,
-    /// The health that all tasks report, and the number of health queries so far.
+    /// The health that all tasks report. `health_queries` counts the queries so far.
     pub(crate) health: Option<bool>,
     pub(crate) health_queries: usize,
     /// Whether the workers support health checks.
@@ -71,11 +71,11 @@ pub(crate) struct World {
     /// The record writes and deletions that are not durable yet.
     held: VecDeque<Action>,
     obeys_stops: bool,
-    /// The time from which the one-attempt invariant is checked. It is pushed back whenever listings or stops
-    /// are switched on or off.
+    /// The time from which each instance is checked to have at most one running attempt. It is postponed
+    /// whenever listings or stops are switched on or off.
     check_from: Instant,
     pub(crate) events: Vec<JobEvent>,
-    /// The number of actions other than listings, and the number of listings.
+    /// The number of actions other than task listings, which `listings` counts.
     pub(crate) actions: usize,
     pub(crate) listings: usize,
     pub(crate) starts: Vec<(Instant, Tag, NodeId)>,
@@ -191,8 +191,8 @@ impl World {
         self.settle();
     }
 
-    /// Like [`take_over`](Self::take_over), but the new supervisor has seen the worker's previous boot leave
-    /// and has not seen the current one.
+    /// Like [`take_over`](Self::take_over), but the new supervisor has seen the worker's previous process
+    /// leave and has not seen the restarted one.
     pub(crate) fn take_over_with_stale_boot(&mut self, name: &str) {
         self.worker(name).generation -= 1;
         self.set_answers_listings(false);
@@ -463,7 +463,8 @@ impl World {
                 _ => self.actions += 1,
             }
             self.perform(action);
-            // The minimum must also hold between a stop and the start that follows it.
+            // The minimum number of running instances must also hold between a stop and the start that
+            // follows it.
             self.check_running_min();
         }
         if let Some(record) = self.supervisor.poll_job_record() {

@@ -252,6 +252,7 @@ async fn lost_bulk_connection_fails_only_its_streams() {
 }
 
 /// When a peer is killed, its kernel closes its TCP connections at once but sends nothing on the QUIC link.
+/// The loss of the bulk connection must therefore trigger a ping.
 #[tokio::test]
 async fn losing_a_bulk_connection_pings_the_peer() {
     let fixture = fixture(TcpMode::Allowed).await;
@@ -284,7 +285,8 @@ async fn losing_a_bulk_connection_pings_the_peer() {
     timeout(Duration::from_secs(20), either).await.expect("the worker sends a ping");
 }
 
-/// Another worker of the same cluster has obtained the bulk connection's name and presents it.
+/// Another worker of the same cluster has obtained the bulk connection's name and presents it. Its connection
+/// must be rejected.
 #[tokio::test]
 async fn third_party_cannot_attach_to_a_link() {
     let fixture = fixture(TcpMode::Allowed).await;
@@ -343,7 +345,8 @@ async fn bulk_connection_closes_with_its_link() {
     }
 }
 
-/// The bulk connection has more than a flow-control window of data to carry when the link is closed.
+/// The link is closed while its bulk connection has more than a flow-control window of data to send. All of
+/// the data must arrive.
 #[tokio::test]
 async fn flushing_close_loses_no_data_on_the_bulk_connection() {
     let fixture = fixture(TcpMode::Allowed).await;

@@ -76,7 +76,8 @@ async fn closing_endpoint_flushes_all_links_and_releases_port() {
     assert!(again.is_ok(), "{again:?}");
 }
 
-/// quinn does not report when the peer acknowledges a stream reset.
+/// A flush must not wait for a stream that was reset, because quinn does not report when the peer
+/// acknowledges the reset.
 #[tokio::test]
 async fn reset_stream_does_not_delay_flush() {
     let Fixture { network: _network, link, mut sender, _held } = fixture().await;

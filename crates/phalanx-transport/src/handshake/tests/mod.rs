@@ -200,7 +200,7 @@ fn version_mismatch_reports_both_ranges() {
     assert_eq!(ends.acceptor.poll_event(), Some(HandshakeEvent::Failed(error)));
 }
 
-/// A node's proof is sent back to it.
+/// A node's own signature is sent back to it, and must be rejected.
 #[test]
 fn reflected_proof_is_rejected() {
     let secret = secret();
@@ -212,7 +212,8 @@ fn reflected_proof_is_rejected() {
     assert_eq!(ends.dialler.poll_event(), Some(HandshakeEvent::Failed(HandshakeError::WrongSecret)));
 }
 
-/// A node's hello is sent back to it, so the peer appears to have the same boot.
+/// A node's own hello is sent back to it. The peer appears to have the same name and generation, so the node
+/// must report that it dialled itself.
 #[test]
 fn reflected_hello_is_reported_as_self() {
     let mut ends = Ends::new(&secret());
@@ -221,7 +222,8 @@ fn reflected_hello_is_reported_as_self() {
     assert_eq!(ends.dialler.poll_event(), Some(HandshakeEvent::Failed(HandshakeError::Myself)));
 }
 
-/// A man in the middle relays every message, but has two TLS sessions and therefore two different exporters.
+/// A man in the middle relays every message. The handshake must fail, because the two TLS sessions have
+/// different exporters.
 #[test]
 fn relayed_handshake_is_rejected() {
     let secret = secret();
@@ -231,7 +233,8 @@ fn relayed_handshake_is_rejected() {
     assert_eq!(failed(&at_acceptor), &HandshakeError::WrongSecret);
 }
 
-/// An attacker modifies a hello within one session, for example to lower the version.
+/// An attacker modifies a hello within one session, for example to lower the version. The handshake must
+/// fail.
 #[test]
 fn modified_hello_is_rejected() {
     let secret = secret();

@@ -128,7 +128,7 @@ impl Handle {
 
     async fn closed(&self) -> LinkLost {
         let mut closed = self.shared.closed.subscribe();
-        // Fails only if the sender is dropped, and `self.shared` holds it.
+        // `wait_for` fails only if the sender is dropped, which cannot happen while `self.shared` holds it.
         let _ = closed.wait_for(Option::is_some).await;
         self.lost().unwrap_or(LinkLost::ClosedHere(CloseReason::Dropped))
     }
@@ -234,7 +234,7 @@ impl MemoryCarrier {
         let datagram = datagrams.queue.pop_front()?;
         datagrams.bytes -= datagram.len();
         if !datagrams.queue.is_empty() {
-            // Several datagrams may have woken only one receiver, so wake the next.
+            // Several queued datagrams may have caused only one wake-up, so wake the next receiver.
             self.local_inbox().datagram_ready.notify_one();
         }
         Some(datagram)

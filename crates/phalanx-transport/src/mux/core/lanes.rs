@@ -76,7 +76,8 @@ impl Lanes {
         self.passed(rank(lane) + 1, bytes);
     }
 
-    /// Records that `bytes` bytes were sent ahead of all waiting lanes of rank `rank` or lower priority.
+    /// Records that `bytes` bytes were sent while lanes of priority rank `rank` or lower were waiting, so
+    /// that starved lanes can be detected.
     pub(super) fn passed(&mut self, rank: usize, bytes: u64) {
         for queue in self.0.iter_mut().skip(rank) {
             if !queue.ready.is_empty() && queue.send_credit > 0 {
@@ -108,8 +109,8 @@ impl Lanes {
         queue.grant = queue.grant.saturating_add(bytes);
     }
 
-    /// Returns credit to grant to the peer, for a lane on which at least `1 / divisor` of the window has been
-    /// read. The credit takes effect immediately.
+    /// Returns a lane on which at least `1 / divisor` of the window has been read, and the flow-control
+    /// credit to grant to the peer for it. The credit takes effect immediately.
     pub(super) fn take_grant(&mut self, divisor: u32) -> Option<(Lane, u32)> {
         let due = |lane: &Lane| self.0[rank(*lane)].grant >= lane_window(*lane) / divisor;
         let lane = Lane::ALL.into_iter().find(due)?;

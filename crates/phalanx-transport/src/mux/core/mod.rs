@@ -45,8 +45,8 @@ pub(crate) enum Event {
     Datagram(Bytes),
     /// The peer has received all data written before the flush.
     Flushed,
-    /// The link is lost. If the peer caused this, [`Core::violation`] has the details. Any remaining transmit
-    /// carries the reason to the peer.
+    /// The link is lost. If the peer violated the protocol, [`Core::violation`] has the details. The driver
+    /// must still send any remaining frame, which carries the reason to the peer.
     Lost(LinkLost),
 }
 
@@ -84,7 +84,8 @@ pub(crate) struct Core {
     /// The total number of bytes waiting to be sent on all streams.
     queued: u64,
     lanes: Lanes,
-    /// The streams that have a control frame to send, which needs no credit. Each is listed once.
+    /// The streams that have a control frame to send. Control frames need no flow-control credit. Each stream
+    /// is listed once.
     urgent: VecDeque<u64>,
     datagrams: Datagrams,
     liveness: Liveness,
@@ -329,8 +330,8 @@ impl Core {
         }
     }
 
-    /// Returns the next stream control frame, which needs no credit. A stream with further control frames is
-    /// queued again.
+    /// Returns the next stream control frame, which needs no flow-control credit. A stream with further
+    /// control frames is queued again.
     fn urgent_frame(&mut self) -> Option<Transmit> {
         while let Some(id) = self.urgent.pop_front() {
             let Some(stream) = self.streams.get_mut(&id) else { continue };

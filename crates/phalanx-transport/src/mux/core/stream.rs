@@ -79,7 +79,7 @@ impl Stream {
             && matches!(self.sending, SendState::Open | SendState::Finishing)
     }
 
-    /// Returns whether the stream has a control frame to send, which needs no credit.
+    /// Returns whether the stream has a control frame to send. Control frames need no flow-control credit.
     pub(super) fn has_urgent(&self) -> bool {
         let ends = match self.sending {
             SendState::Finishing => self.queued == 0,
@@ -89,7 +89,8 @@ impl Stream {
         self.is_new || self.stop.is_some() || ends || self.has_grant()
     }
 
-    /// Returns whether there is credit to grant. The peer needs none after it has ended the stream.
+    /// Returns whether there is flow-control credit to grant to the peer. The peer needs none after it has
+    /// ended the stream.
     pub(super) fn has_grant(&self) -> bool {
         self.grant > 0 && self.receiving == ReceiveState::Open
     }

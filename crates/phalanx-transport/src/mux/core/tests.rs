@@ -424,7 +424,8 @@ fn idle_peer_is_pinged_and_then_times_out() {
     assert_eq!((core.poll_timeout(), core.poll_transmit(idle_at)), (None, None));
 }
 
-/// Otherwise a peer could open unlimited streams that the application never accepts.
+/// A stream that the peer opens and aborts must count against its limit until the application accepts it.
+/// Otherwise a peer could open unlimited streams.
 #[test]
 fn aborted_stream_counts_against_limit_until_accepted() {
     let mut core = core(End::Acceptor);
