@@ -253,7 +253,7 @@ impl Cluster {
 /// Asserts that no log line reports a protocol violation by one of `nodes` or by an unnamed node.
 fn assert_no_violation<'a>(nodes: impl Iterator<Item = &'a NodeId>) {
     let mut broken = Logs::get().with(&["breaks the protocol"]);
-    broken.extend(Logs::get().with(&["opened a stream it must not"]));
+    broken.extend(Logs::get().with(&["opened a stream that its role does not allow"]));
     let names: Vec<String> = nodes.map(|node| format!("={node}")).collect();
     broken.retain(|line| {
         let is_named = line.contains("worker=") || line.contains("peer=");

@@ -43,15 +43,13 @@ async fn check_round_trip(bytes: usize) {
         let (from, back) = (fixture.local().join("from"), fixture.local().join("back"));
         let content = content(bytes);
         fs::write(&from, &content).unwrap();
-        let check_round_trip = FilesClient::new(fixture.worker(WORKER).await);
-        let put = async { check_round_trip.put(&from, "data", "file").await };
+        let files = FilesClient::new(fixture.worker(WORKER).await);
+        let put = async { files.put(&from, "data", "file").await };
         let put = within(LARGE_DEADLINE, "the upload completes", put).await.unwrap();
         assert_eq!(put.bytes, bytes as u64);
         fixture.inject(WORKER, fault).await;
         assert!(fs::read(fixture.served(WORKER).join("file")).unwrap() == content);
-        within(LARGE_DEADLINE, "the download completes", check_round_trip.get("data", "file", &back))
-            .await
-            .unwrap();
+        within(LARGE_DEADLINE, "the download completes", files.get("data", "file", &back)).await.unwrap();
         assert!(fs::read(&back).unwrap() == content);
         fs::remove_file(&back).unwrap();
     })

@@ -18,8 +18,8 @@ pub(crate) type OperationGuard<'a> = RwLockReadGuard<'a, ()>;
 impl Operators {
     /// Returns the guard for a new operation, or `None` once [`stop`](Self::stop) has been called.
     pub(crate) async fn begin_operation(&self) -> Option<OperationGuard<'_>> {
-        let begin_operation = self.in_progress.read().await;
-        (!self.is_stopping()).then_some(begin_operation)
+        let operation = self.in_progress.read().await;
+        (!self.is_stopping()).then_some(operation)
     }
 
     /// Returns whether [`stop`](Self::stop) has been called, in which case operations in progress should

@@ -484,12 +484,12 @@ impl Supervisor {
         let Action::Start { tag, .. } = action else { return false };
         let job = self.jobs.get_mut(&tag.job).filter(|_| !self.may_replace);
         let Some(instance) = job.and_then(|job| job.instances.get_mut(&tag.instance)) else { return false };
-        let withhold_start = instance.record.attempt == tag.attempt && instance.record.replaces_lost;
-        if withhold_start {
+        let is_withheld = instance.record.attempt == tag.attempt && instance.record.replaces_lost;
+        if is_withheld {
             (instance.is_start_sent, instance.start_sent_at) = (false, None);
             self.dirty.insert(tag.job.clone());
         }
-        withhold_start
+        is_withheld
     }
 }
 

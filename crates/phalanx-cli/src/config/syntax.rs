@@ -16,17 +16,17 @@ pub(super) fn list(kind: &str, text: &str) -> Vec<String> {
 /// Splits a token at commas. If values of this `kind` can contain commas, splits only before text that looks
 /// like the start of another value.
 fn split_values<'a>(kind: &str, token: &'a str) -> Vec<&'a str> {
-    let mut split_values = Vec::new();
+    let mut values = Vec::new();
     let mut start = 0;
     for (at, _) in token.match_indices(',') {
         let next = &token[at + 1..];
         if next.is_empty() || starts_value(kind, next) {
-            split_values.push(&token[start..at]);
+            values.push(&token[start..at]);
             start = at + 1;
         }
     }
-    split_values.push(&token[start..]);
-    split_values
+    values.push(&token[start..]);
+    values
 }
 
 fn starts_value(kind: &str, text: &str) -> bool {

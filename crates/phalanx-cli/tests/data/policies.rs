@@ -34,9 +34,9 @@ fn put(env: &TestEnv, control: &Agent<'_>, object: &str) {
 /// Waits until `data show` reports the set in this state.
 fn wait_for_state(control: &Agent<'_>, state: &str) -> Value {
     eventually(state, || {
-        let wait_for_state: Value =
+        let description: Value =
             serde_json::from_str(&control.cli(&["data", "show", "s", "-o", "json"]).out).ok()?;
-        (wait_for_state["state"] == state).then_some(wait_for_state)
+        (description["state"] == state).then_some(description)
     })
 }
 

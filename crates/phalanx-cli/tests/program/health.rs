@@ -61,13 +61,8 @@ fn wait_for_failure(cluster: &Cluster<'_>) -> String {
     eventually("a task fails its check", || {
         let job = described(cluster);
         let mut instances = job["instances"].as_array().unwrap().iter();
-        let wait_for_failure = instances.find(|instance| instance["state"] == "failed")?;
-        Some(
-            wait_for_failure["ended"].as_array().unwrap().last().unwrap()["reason"]
-                .as_str()
-                .unwrap()
-                .to_owned(),
-        )
+        let failed = instances.find(|instance| instance["state"] == "failed")?;
+        Some(failed["ended"].as_array().unwrap().last().unwrap()["reason"].as_str().unwrap().to_owned())
     })
 }
 

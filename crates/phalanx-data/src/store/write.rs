@@ -359,13 +359,10 @@ impl ReplicaStore {
         &self,
         now_ms: u64,
         placed: u64,
-        apply_change: Change<'_, T>,
+        change: Change<'_, T>,
     ) -> Result<T, ReplicaStoreError> {
-        let attempt = || {
-            self.with_index(|database| {
-                self.commit(database, (now_ms, self.limit(placed)), false, apply_change)
-            })
-        };
+        let attempt =
+            || self.with_index(|database| self.commit(database, (now_ms, self.limit(placed)), false, change));
         let (changed, obsolete_files) = match attempt() {
             Err(error) if error.is_full() && self.free_emergency_space() => attempt(),
             outcome => outcome,

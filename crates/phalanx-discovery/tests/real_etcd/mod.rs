@@ -68,12 +68,12 @@ impl RealEtcd {
     }
 
     async fn wait_until_listening(&self) {
-        let wait_until_listening = async {
+        let is_listening = async {
             while TcpStream::connect(("127.0.0.1", self.port)).await.is_err() {
                 sleep(Duration::from_millis(20)).await;
             }
         };
-        let listening = timeout(START_TIME_MAX, wait_until_listening).await;
+        let listening = timeout(START_TIME_MAX, is_listening).await;
         listening.unwrap_or_else(|_| panic!("etcd did not start listening: {}", self.log()));
     }
 

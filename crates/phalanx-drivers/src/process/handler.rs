@@ -276,9 +276,7 @@ impl Shared {
     /// the task's directory exists, so that errors found while creating it are recorded.
     fn log_failure(&self, name: &str, offset: u64) -> Option<String> {
         let (live, _) = self.tasks().find(name)?;
-        live.log_failure()
-            .filter(|log_failure| log_failure.from <= offset)
-            .map(|log_failure| log_failure.why.clone())
+        live.log_failure().filter(|failure| failure.from <= offset).map(|failure| failure.why.clone())
     }
 
     /// Checks a run against the policy, creates its directory and cgroups, and builds its supervisor's

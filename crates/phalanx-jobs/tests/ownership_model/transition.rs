@@ -40,8 +40,8 @@ impl Transition<'_> {
         self.world.links.iter_mut().find(|link| link.number == number)
     }
 
-    pub(crate) fn record_violation(&mut self, record_violation: Violation) {
-        self.world.history.violations.insert(record_violation);
+    pub(crate) fn record_violation(&mut self, violation: Violation) {
+        self.world.history.violations.insert(violation);
     }
 
     pub(crate) fn send_to_worker(&mut self, link: u8, frame: ToWorker) {

@@ -80,8 +80,8 @@ impl World {
         self.cluster.nodes.contains_key(&id(NAMES[node]))
     }
 
-    fn run_step(&mut self, run_step: &Step) {
-        match *run_step {
+    fn run_step(&mut self, action: &Step) {
+        match *action {
             Step::Write { node, table, key, order, value } if self.runs(node) => {
                 self.write(node, table, key, order, value);
             }

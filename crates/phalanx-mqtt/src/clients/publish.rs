@@ -100,12 +100,12 @@ impl Clients {
     pub(super) fn route_message(
         &mut self,
         now: Now,
-        route_message: &mut Exchange,
+        exchange: &mut Exchange,
         from: SubscriberId,
         message: Message,
     ) -> Result<Option<Receipt>, PublishError> {
         let mut deliveries = mem::take(&mut self.deliveries);
-        let published = route_message.publish(now, Some(from), message, &mut deliveries);
+        let published = exchange.publish(now, Some(from), message, &mut deliveries);
         self.deliver(now, &mut deliveries);
         if !deliveries.is_empty() {
             self.others.extend(deliveries.drain(..));

@@ -130,10 +130,10 @@ impl Run {
     }
 
     /// Terminates the victim, and moves the client to another node if it is connected to the victim.
-    fn terminate(&mut self, terminate: Termination, unnoticed: usize) {
+    fn terminate(&mut self, termination: Termination, unnoticed: usize) {
         let victim = self.victim;
         self.is_gone = true;
-        match terminate {
+        match termination {
             Termination::Killed => {
                 self.may_lose =
                     self.device.at == victim || self.cluster.nodes[victim].clients.find("d").is_some();

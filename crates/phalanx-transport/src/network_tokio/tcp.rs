@@ -136,12 +136,12 @@ struct Connection {
 
 impl Connection {
     fn on_current_runtime(&mut self) -> io::Result<Pin<&mut TcpStream>> {
-        let on_current_runtime = Handle::current().id();
-        if on_current_runtime != self.runtime_id
+        let local = Handle::current().id();
+        if local != self.runtime_id
             && let Some(stream) = self.stream.take()
         {
             self.stream = Some(TcpStream::from_std(stream.into_std()?)?);
-            self.runtime_id = on_current_runtime;
+            self.runtime_id = local;
         }
         self.stream.as_mut().map(Pin::new).ok_or_else(|| io::ErrorKind::NotConnected.into())
     }

@@ -133,19 +133,19 @@ impl ConnectivityReporter {
 }
 
 fn describe(role: Role, why: &BTreeMap<String, String>) -> String {
-    let mut describe = match role {
+    let mut text = match role {
         Role::Control => "this node reaches no other control node",
         _ => "this worker reaches no control node",
     }
     .to_owned();
     for (number, (address, why)) in why.iter().take(SHOWN_MAX).enumerate() {
-        describe.push_str(if number == 0 { ": " } else { " | " });
-        describe.push_str(&format!("{address}: {why}"));
+        text.push_str(if number == 0 { ": " } else { " | " });
+        text.push_str(&format!("{address}: {why}"));
     }
     if let Some(more @ 1..) = why.len().checked_sub(SHOWN_MAX) {
-        describe.push_str(&format!(" | and {more} more"));
+        text.push_str(&format!(" | and {more} more"));
     }
-    describe
+    text
 }
 
 /// Describes a dial error without its address, for a list that already shows the address.

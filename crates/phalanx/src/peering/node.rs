@@ -226,7 +226,7 @@ impl Node {
             }
             (Accepted::News(stream), _) => self.news.clone().read(carrier.id(), stream.0).await,
             (Accepted::Gossip(_) | Accepted::Metadata(_) | Accepted::Refused, _) => {
-                tracing::warn!(peer = %link.peer().boot, ?lane, "closing a link whose peer opened a stream it must not");
+                tracing::warn!(peer = %link.peer().boot, ?lane, "closing a link whose peer opened a stream that its role does not allow");
                 link.close(CloseReason::Violation);
             }
         }
@@ -241,7 +241,7 @@ impl Node {
         {
             return control.topics.serve_worker(&link.peer().boot.node, link.remote(), stream).await;
         }
-        tracing::warn!(peer = %link.peer().boot, "closing a link whose worker opened a stream it must not");
+        tracing::warn!(peer = %link.peer().boot, "closing a link whose worker opened a stream that its role does not allow");
         link.close(CloseReason::Violation);
     }
 

@@ -39,10 +39,10 @@ impl PeerHandler {
         cx: RequestContext,
         request: impl FnOnce(oneshot::Sender<Option<Bytes>>) -> Input,
     ) -> Result<Bytes, Nothing> {
-        let (reply, forward) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         if self.0.send(request(reply)).await.is_ok() {
-            match forward.await {
-                Ok(Some(forward)) => return Ok(forward),
+            match response.await {
+                Ok(Some(response)) => return Ok(response),
                 // The request comes from a later version.
                 Ok(None) => return cx.refuse().await,
                 Err(_) => {}

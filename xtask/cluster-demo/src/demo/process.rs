@@ -98,9 +98,9 @@ impl Processes {
 
     /// Sends an order to `node`. Does nothing if the node has exited, which the parent learns from the end of
     /// its output.
-    pub(crate) async fn send(&mut self, node: &str, send: &Order) -> std::io::Result<()> {
+    pub(crate) async fn send(&mut self, node: &str, order: &Order) -> std::io::Result<()> {
         let Some(process) = self.running.get_mut(node) else { return Ok(()) };
-        let mut line = serde_json::to_string(send)?;
+        let mut line = serde_json::to_string(order)?;
         line.push('\n');
         match process.input.write_all(line.as_bytes()).await {
             Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(()),

@@ -214,8 +214,8 @@ fn describe(kind: &EventKind) -> String {
         }
         EventKind::TaskStarted(task) => format!("{} is running {}", task.node, describe_task(task)),
         EventKind::TaskStopped { task, state, reason } => {
-            let Ending { state, words: describe, .. } = Ending::told(&task.class, *state, reason);
-            format!("{} ran {}: {state}: {describe}", task.node, describe_task(task))
+            let Ending { state, words: reason, .. } = Ending::told(&task.class, *state, reason);
+            format!("{} ran {}: {state}: {reason}", task.node, describe_task(task))
         }
         EventKind::Gap { after } => format!("the events after {after} are not available on this node"),
     }

@@ -45,11 +45,11 @@ impl ProgramOptions {
     /// program's log, and is not emitted as task events.
     pub(crate) fn into_run(self, command: Vec<String>) -> Run {
         let mut arguments = command.into_iter();
-        let mut into_run =
+        let mut run =
             Run::new(arguments.next().unwrap_or_default()).arguments(arguments).without_output_events();
-        into_run.environment.extend(self.env);
-        into_run.folder = self.dir;
-        into_run.limits(self.limits.limits())
+        run.environment.extend(self.env);
+        run.folder = self.dir;
+        run.limits(self.limits.limits())
     }
 }
 

@@ -101,7 +101,7 @@ impl History {
         let log = (batch.generation, batch.task.clone());
         let emitted = self.emitted.get(&log).map_or(&[][..], Vec::as_slice);
         let cursor = self.cursors.entry((control.clone(), log.clone())).or_default();
-        let record_dispatch = self.dispatched.entry(log.clone()).or_default();
+        let dispatched = self.dispatched.entry(log.clone()).or_default();
         let handled = self.handled.entry(log.clone()).or_default();
         let first = batch.entries.first().expect("a batch should not be empty").0;
         assert!(
@@ -122,7 +122,7 @@ impl History {
             *cursor = through(entry.0, &entry.1);
             for number in entry.0..=*cursor {
                 assert!(
-                    record_dispatch.insert(number) || self.faulty,
+                    dispatched.insert(number) || self.faulty,
                     "event {number} was dispatched twice without a fault"
                 );
             }
