@@ -17,6 +17,21 @@ use crate::{Host, HostError, TransportKind};
 /// The text format is `phalanx://host`, optionally followed by `:port` and `;transport=quic`. The scheme is
 /// optional when parsing (`10.0.0.5:7000`) and is always printed. Printing and parsing round-trip, so an
 /// omitted port stays omitted: `a` and `a:7000` name the same endpoint but are not equal.
+///
+/// # Examples
+///
+/// ```
+/// use phalanx_base::Address;
+///
+/// let address: Address = "control.example.com:7100".parse()?;
+/// assert_eq!(address.port(), 7100);
+/// assert_eq!(address.to_string(), "phalanx://control.example.com:7100");
+///
+/// // The port defaults to 7000.
+/// let address: Address = "phalanx://10.0.0.5".parse()?;
+/// assert_eq!(address.socket_addr(), Some("10.0.0.5:7000".parse()?));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Address {

@@ -18,6 +18,20 @@ use crate::label_text::{parse_item, split_items};
 /// `, ; = %`, whitespace and control characters are printed as percent-escapes of their UTF-8 bytes, such as
 /// `%2C`. Printing and parsing round-trip. Two values are equal if they print the same, so order matters.
 /// Labels are serialized as their text.
+///
+/// # Examples
+///
+/// ```
+/// use phalanx_base::Labels;
+///
+/// let mut labels: Labels = "host;zone=a;gpu, spot".parse()?;
+/// assert_eq!(labels.items().len(), 2);
+/// assert!(labels.item("spot").is_some());
+///
+/// labels.remove("spot");
+/// assert_eq!(labels.to_string(), "host;zone=a;gpu");
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Deserialize)]
 #[serde(try_from = "String")]
 pub struct Labels {

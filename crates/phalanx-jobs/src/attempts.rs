@@ -12,6 +12,22 @@ use crate::outcome::{Outcome, Reason};
 use crate::spans::CallTrace;
 
 /// The deadline and retry settings of a call.
+///
+/// # Examples
+///
+/// ```
+/// use std::time::Duration;
+///
+/// use phalanx_jobs::{CallOptions, job_class};
+///
+/// job_class! { struct Stock = "stock", version 1 { request: String => u32 } }
+///
+/// # async fn example(worker: phalanx_jobs::WorkerHandle) -> Result<(), Box<dyn std::error::Error>> {
+/// // A read is safe to run twice, so it may also be retried after the worker restarts.
+/// let options = CallOptions { deadline: Duration::from_secs(10), idempotent: true, ..Default::default() };
+/// let in_stock = worker.with(options).request::<Stock>("sku-1042".to_owned()).await?;
+/// # Ok(()) }
+/// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CallOptions {
     /// The total time allowed for the call, capped at one day.

@@ -22,6 +22,27 @@ use crate::wire::{Instance, OnDisconnect, TaskId};
 /// panic or an error ends only the affected request or task, with a reason. The futures run on threads
 /// reserved for user code. A handler that blocks therefore delays no heartbeats, but it does delay other
 /// handlers, so wrap long blocking work in `cx.blocking`.
+///
+/// # Examples
+///
+/// ```
+/// use std::collections::HashMap;
+///
+/// use phalanx_jobs::{JobHandler, RequestContext, job_class};
+///
+/// job_class! { struct Stock = "stock", version 1 { request: String => u32, error: String } }
+///
+/// // Register this handler with `.job::<Stock>(warehouse)` on the worker's builder.
+/// struct Warehouse {
+///     stock: HashMap<String, u32>,
+/// }
+///
+/// impl JobHandler<Stock> for Warehouse {
+///     async fn request(&self, _cx: RequestContext, sku: String) -> Result<u32, String> {
+///         self.stock.get(&sku).copied().ok_or_else(|| format!("unknown product {sku}"))
+///     }
+/// }
+/// ```
 pub trait JobHandler<C: JobClass>: Send + Sync + 'static {
     /// Answers a request. The future is dropped when the deadline passes or the caller goes away.
     fn request(

@@ -163,6 +163,25 @@ pub enum TaskEnd {
 }
 
 /// The error returned when a request or a command produces no reply.
+///
+/// # Examples
+///
+/// ```
+/// use phalanx_jobs::{CallError, job_class};
+///
+/// job_class! { struct Charge = "charge", version 1 { request: u64 => (), error: String } }
+///
+/// # async fn example(worker: phalanx_jobs::WorkerHandle) -> Result<(), Box<dyn std::error::Error>> {
+/// match worker.request::<Charge>(4_200).await {
+///     Ok(()) => println!("charged"),
+///     Err(CallError::Failed(error)) => println!("declined: {error}"),
+///     Err(CallError::NotExecuted(reason)) => println!("not charged, safe to retry: {reason}"),
+///     Err(CallError::Aborted(reason) | CallError::Unknown(reason)) => {
+///         println!("possibly charged, check before retrying: {reason}");
+///     }
+/// }
+/// # Ok(()) }
+/// ```
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CallError<E> {
     /// The call ran and returned this error of its class.

@@ -19,6 +19,25 @@ pub enum Count {
 }
 
 /// The definition of a job: its desired state.
+///
+/// # Examples
+///
+/// ```
+/// use std::time::Duration;
+///
+/// use phalanx_placement::Class;
+/// use phalanx_supervision::{Count, JobSpec};
+///
+/// // `phalanx::Jobs::spec` derives the class and the serialized body from a typed task.
+/// let class = Class { name: "log-shipper".to_owned(), version: 1 };
+/// let mut spec = JobSpec::new("ops/logs".parse()?, class, Default::default(), Count::PerNode);
+///
+/// // Run one instance on each worker in zone `a`, and allow it a minute to stop.
+/// spec.requirements.selector = "zone=a".parse()?;
+/// spec.stop_grace = Duration::from_secs(60);
+/// assert!(spec.check().is_ok());
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobSpec {
     /// The name of the job.

@@ -6,6 +6,20 @@ use std::time::Duration;
 ///
 /// All nodes of a cluster should use the same timeouts. A node with shorter ones declares its peers dead too
 /// early.
+///
+/// # Examples
+///
+/// ```
+/// use phalanx::{Config, Worker};
+///
+/// # async fn example(secret: phalanx::Secret) -> Result<(), Box<dyn std::error::Error>> {
+/// // Start from a preset, then change individual settings.
+/// let mut config = Config::wan();
+/// config.jobs.tasks_max = 64;
+///
+/// let worker = Worker::builder("shop", &secret).config(config).peers("10.0.0.1:7000").start().await?;
+/// # Ok(()) }
+/// ```
 #[derive(Debug, Clone, Default)]
 pub struct Config {
     /// Link timeouts, and limits on unauthenticated peers.

@@ -30,6 +30,24 @@ use crate::topics::{Remote, RemoteParts, WorkerTopics};
 const LISTEN: &str = "0.0.0.0:0";
 
 /// A running worker. It stops when the last clone is dropped.
+///
+/// # Examples
+///
+/// ```
+/// use std::time::Duration;
+///
+/// use phalanx::Worker;
+///
+/// # async fn example(secret: phalanx::Secret) -> Result<(), Box<dyn std::error::Error>> {
+/// let worker = Worker::builder("shop", &secret).peers("10.0.0.1:7000").start().await?;
+/// worker.wait_ready().await?;
+/// println!("{} has joined the cluster", worker.id());
+///
+/// // Before the process exits, ask the running tasks to stop within 30 seconds.
+/// worker.stop_tasks(Duration::from_secs(30)).await;
+/// worker.shutdown().await;
+/// # Ok(()) }
+/// ```
 #[derive(Clone)]
 pub struct Worker {
     pub(crate) node: Arc<Running>,
@@ -41,6 +59,25 @@ pub struct Worker {
 }
 
 /// A builder for a [`Worker`].
+///
+/// # Examples
+///
+/// ```
+/// use phalanx::prelude::*;
+///
+/// job_class! { struct WordCount = "word-count", version 1 { task: String => usize } }
+///
+/// # async fn example(credential: phalanx::WorkerCredential) -> Result<(), Box<dyn std::error::Error>> {
+/// let worker = Worker::builder("shop", credential)
+///     .id("worker-1")
+///     .peers(["10.0.0.1:7000", "10.0.0.2:7000"])
+///     .labels("host;zone=a;gpu".parse()?)
+///     .job::<WordCount>(task_fn(async |text: String| Ok(text.split_whitespace().count())))
+///     .start()
+///     .await?;
+/// worker.wait_ready().await?;
+/// # Ok(()) }
+/// ```
 #[must_use = "call start() to start the worker"]
 pub struct WorkerBuilder {
     setup: Setup,

@@ -48,6 +48,23 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 ///
 /// A write is acknowledged once two workers have it on disk. Of two writes to the same name, the later one
 /// wins on every replica. There are no locks or conditional writes: use a database if you need them.
+///
+/// # Examples
+///
+/// ```
+/// # async fn example(invoices: phalanx_data::DataSet) -> Result<(), Box<dyn std::error::Error>> {
+/// // `invoices` comes from `control.data("invoices")?`.
+/// invoices.put("2026/0001.txt", "Total: 42 EUR").await?;
+/// assert_eq!(invoices.get("2026/0001.txt").await?, "Total: 42 EUR");
+///
+/// let mut listing = invoices.list("2026/").await?;
+/// while let Some(object) = listing.try_next().await? {
+///     println!("{}", object.name);
+/// }
+///
+/// invoices.remove("2026/0001.txt").await?;
+/// # Ok(()) }
+/// ```
 #[derive(Clone)]
 pub struct DataSet {
     cluster: Arc<dyn Cluster>,

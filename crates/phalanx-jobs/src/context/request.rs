@@ -82,6 +82,27 @@ impl RequestShared {
 }
 
 /// The context passed to a request handler.
+///
+/// # Examples
+///
+/// ```
+/// use phalanx_jobs::{AnyError, JobHandler, RequestContext, job_class};
+///
+/// job_class! { struct Sort = "sort", version 1 { request: Vec<u64> => Vec<u64>, error: AnyError } }
+///
+/// struct Sorter;
+///
+/// impl JobHandler<Sort> for Sorter {
+///     async fn request(&self, cx: RequestContext, mut values: Vec<u64>) -> Result<Vec<u64>, AnyError> {
+///         // Run CPU-bound work where it does not delay other handlers.
+///         let sort = move || {
+///             values.sort_unstable();
+///             values
+///         };
+///         Ok(cx.blocking(sort).await?)
+///     }
+/// }
+/// ```
 pub struct RequestContext {
     pub(crate) call: CallId,
     pub(crate) worker: NodeId,

@@ -116,6 +116,31 @@ impl TaskShared {
 }
 
 /// The context passed to a task handler, for receiving signals and reporting events, logs and health.
+///
+/// # Examples
+///
+/// ```
+/// use phalanx_jobs::{Signal, TaskContext, job_class, task_fn};
+///
+/// job_class! { struct Counter = "counter", version 1 { task: u64 => u64, command: u64 => u64 } }
+///
+/// let handler = task_fn(async |cx: TaskContext<Counter>, mut total: u64| {
+///     cx.log(format!("counting from {total}")).await;
+///     while let Some(signal) = cx.recv().await {
+///         match signal {
+///             Signal::Command(amount, reply) => {
+///                 total += amount;
+///                 reply.send(Ok(total)).await;
+///             }
+///             Signal::Stop { .. } => break,
+///             Signal::Status(_) => {}
+///         }
+///     }
+///     Ok(total)
+/// });
+/// # fn register(_: impl phalanx_jobs::JobHandler<Counter>) {}
+/// # register(handler);
+/// ```
 pub struct TaskContext<C: JobClass> {
     pub(crate) task: TaskId,
     pub(crate) instance: Option<Instance>,

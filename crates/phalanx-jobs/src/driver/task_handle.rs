@@ -37,6 +37,25 @@ const OTHER_BOOT: Outcome = Outcome::NotExecuted(Reason::OtherGeneration);
 const NOT_KEPT: Outcome = Outcome::NotExecuted(Reason::NoSuchTask);
 
 /// A handle to a task on a worker. Cheap to clone. Dropping it does not affect the task.
+///
+/// # Examples
+///
+/// ```
+/// # use phalanx_jobs::job_class;
+/// job_class! {
+///     struct Transcode = "transcode", version 1 { task: String => u64, command: () => u64 }
+/// }
+///
+/// # async fn example(worker: phalanx_jobs::WorkerHandle) -> Result<(), Box<dyn std::error::Error>> {
+/// let task = worker.start::<Transcode>("intro.mp4".to_owned()).await?;
+///
+/// // Query the running task with a command, then wait for its output.
+/// let frame = task.command(()).await?;
+/// println!("task {} is at frame {frame}", task.id());
+/// let frames = task.output().await?;
+/// println!("transcoded {frames} frames");
+/// # Ok(()) }
+/// ```
 pub struct TaskHandle<C> {
     entry_point: EntryPoint,
     worker: NodeId,

@@ -21,6 +21,24 @@ use crate::wire::{ClassId, Instance, OnDisconnect, TaskId, Verb};
 
 /// A handle for calling a worker by name. It is cheap to clone, and creating or dropping it has no side
 /// effects.
+///
+/// # Examples
+///
+/// ```
+/// # use phalanx_jobs::job_class;
+/// job_class! {
+///     struct Transcode = "transcode", version 1 { request: () => usize, task: String => u64 }
+/// }
+///
+/// # async fn example(worker: phalanx_jobs::WorkerHandle) -> Result<(), Box<dyn std::error::Error>> {
+/// // `worker` comes from `control.worker(id)`.
+/// let queued = worker.request::<Transcode>(()).await?;
+/// if queued < 10 {
+///     let task = worker.start::<Transcode>("intro.mp4".to_owned()).await?;
+///     println!("transcoded {} frames", task.output().await?);
+/// }
+/// # Ok(()) }
+/// ```
 #[derive(Clone)]
 pub struct WorkerHandle {
     service: EntryPoint,

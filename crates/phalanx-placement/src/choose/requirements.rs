@@ -31,6 +31,22 @@ impl Purpose {
 /// The conditions that a worker must meet to be chosen. The default requires only that the worker is ready.
 ///
 /// A usage limit does not apply to a worker that does not report the metric.
+///
+/// # Examples
+///
+/// ```
+/// use phalanx_placement::{Metric, Requirements};
+///
+/// // A worker with a GPU, fewer than four tasks, and at most 80% of its memory in use.
+/// let requirements = Requirements {
+///     selector: "gpu".parse()?,
+///     tasks_max: Some(4),
+///     used_max_percent: [(Metric::Memory, 80)].into(),
+///     ..Requirements::default()
+/// };
+/// assert!(requirements.selector.matches(&"host;gpu".parse()?));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Requirements {
     /// The kind of work that the worker is needed for.

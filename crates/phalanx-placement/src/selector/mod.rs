@@ -40,6 +40,19 @@ pub use path::LabelPath;
 /// `notin` are accepted. Names and values are those of [`Labels`], and are case-sensitive. If one contains
 /// punctuation, white space or any of `< > " ' ~ * { } %`, quote it, as in `room="hall 2"`, or use
 /// percent-escapes such as `%20`. A printed selector parses back to an equal one.
+///
+/// # Examples
+///
+/// ```
+/// use phalanx_placement::Selector;
+///
+/// let selector: Selector = "gpu && zone in (a, b) && !spot".parse()?;
+///
+/// assert!(selector.matches(&"host;zone=a;gpu".parse()?));
+/// assert!(!selector.matches(&"host;zone=c;gpu".parse()?));
+/// assert!(!selector.matches(&"host;zone=a;gpu, spot".parse()?));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Selector {

@@ -27,6 +27,20 @@ const SALT: &[u8] = b"phalanx/1 cluster secret";
 ///
 /// The text form ([`Secret::expose`], parsed by [`FromStr`]) has a prefix and a checksum. `Debug` hides the
 /// secret, there is no `Display`, and the bytes are zeroed on drop.
+///
+/// # Examples
+///
+/// ```
+/// use phalanx_transport::Secret;
+///
+/// // Generate the secret once, and store its text form in a secret manager.
+/// let text = Secret::random().expose();
+///
+/// // Each node parses the text at startup.
+/// let secret: Secret = text.parse()?;
+/// assert_eq!(secret.expose(), text);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone)]
 pub struct Secret(Zeroizing<[u8; Secret::BYTES]>);
 
@@ -126,6 +140,22 @@ impl fmt::Debug for Secret {
 ///
 /// The text form has a prefix and a checksum. `Debug` hides the credential, and the private key is zeroed on
 /// drop.
+///
+/// # Examples
+///
+/// ```
+/// use phalanx_transport::{Secret, WorkerCredential};
+///
+/// // Derive the credential from the cluster secret, and deploy only its text form to workers.
+/// let secret = Secret::random();
+/// let text = secret.worker_credential().expose();
+///
+/// // A worker parses the text at startup. The text is not a valid cluster secret.
+/// let credential: WorkerCredential = text.parse()?;
+/// assert_eq!(credential.expose(), text);
+/// assert!(text.parse::<Secret>().is_err());
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone)]
 pub struct WorkerCredential {
     pub(super) seed: Zeroizing<[u8; KEY_BYTES]>,

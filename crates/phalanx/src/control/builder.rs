@@ -22,6 +22,24 @@ use crate::shared::formation::{FORM_DEADLINE, FormationTracker};
 const LISTEN: &str = "0.0.0.0:7000";
 
 /// A builder that configures and starts a [`Control`] node.
+///
+/// # Examples
+///
+/// ```
+/// use phalanx::{Control, Secret};
+///
+/// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+/// let secret: Secret = std::env::var("PHALANX_SECRET")?.parse()?;
+/// let control = Control::builder("shop", &secret)
+///     .id("control-1")
+///     .listen("10.0.0.1:7000")
+///     .peers(["10.0.0.2:7000", "10.0.0.3:7000"])
+///     .expected_controls(3)
+///     .start()
+///     .await?;
+/// control.wait_ready().await?;
+/// # Ok(()) }
+/// ```
 #[must_use = "call start() to start the control node"]
 pub struct ControlBuilder {
     setup: Setup,

@@ -53,6 +53,24 @@ pub use builder::ControlBuilder;
 pub(crate) use shutdown::ShutdownSignals;
 
 /// A handle to a running control node. Cheap to clone. The node stops when the last clone is dropped.
+///
+/// # Examples
+///
+/// ```
+/// use phalanx::prelude::*;
+///
+/// job_class! { struct Square = "square", version 1 { task: u64 => u64 } }
+///
+/// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+/// let control = Control::builder("demo", Secret::random()).listen("127.0.0.1:7000").start().await?;
+///
+/// // Runs on any worker that has joined and registered `Square`.
+/// let square = control.run::<Square>(12).await?;
+/// println!("12 squared is {square}");
+///
+/// control.shutdown().await;
+/// # Ok(()) }
+/// ```
 #[derive(Clone)]
 pub struct Control {
     pub(crate) node: Arc<Running>,

@@ -115,6 +115,21 @@ impl From<SetError> for SetChangeError {
 /// A handle for managing the cluster's data sets through any control node. Cheap to clone.
 ///
 /// A change returns once this node has persisted it, and reaches the other control nodes shortly afterwards.
+///
+/// # Examples
+///
+/// ```
+/// use phalanx::{DataPolicy, SetName};
+///
+/// # async fn example(control: phalanx::Control) -> Result<(), Box<dyn std::error::Error>> {
+/// let sets = control.data_sets();
+/// let name = SetName::new("invoices")?;
+/// sets.create(&name, DataPolicy::default()).await?;
+///
+/// // Writing requires workers that have registered a `DataServer`.
+/// sets.set(&name).put("2026/0001.txt", "Total: 42 EUR").await?;
+/// # Ok(()) }
+/// ```
 #[derive(Clone)]
 pub struct DataSets(pub(crate) Arc<DataContext>);
 

@@ -165,6 +165,24 @@ pub struct NumberedEvent {
 
 /// A subscription to one node's cluster events, in order. Each subscription has its own position, and a slow
 /// one blocks nothing: the node buffers the last 16,384 events and reports how many were missed.
+///
+/// # Examples
+///
+/// ```
+/// use phalanx::ClusterEvent;
+///
+/// # async fn example(control: phalanx::Control) -> Result<(), Box<dyn std::error::Error>> {
+/// let mut events = control.subscribe();
+/// while let Some(event) = events.next().await {
+///     match event {
+///         ClusterEvent::Worker { worker, status, .. } => println!("{worker} is {status}"),
+///         ClusterEvent::TaskStarted { worker, task, .. } => println!("{worker} started {task}"),
+///         ClusterEvent::Missed { count } => eprintln!("missed {count} events"),
+///         _ => {}
+///     }
+/// }
+/// # Ok(()) }
+/// ```
 pub struct ClusterEvents {
     log: EventLog,
     last: watch::Receiver<u64>,

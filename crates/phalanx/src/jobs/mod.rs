@@ -35,6 +35,18 @@ pub(crate) use supervisor::{SupervisorDriver, is_supervised_by};
 const FORGOTTEN_MAX: usize = 64;
 
 /// A snapshot of a job's spec and instances.
+///
+/// # Examples
+///
+/// ```
+/// # async fn example(control: phalanx::Control) -> Result<(), Box<dyn std::error::Error>> {
+/// let job = control.jobs().job(&"shop/orders".parse()?).await.ok_or("no such job")?;
+/// println!("{}: {} instances are running", job.spec.name, job.running());
+/// for record in &job.instances {
+///     println!("instance {}: {:?}", record.instance, record.state);
+/// }
+/// # Ok(()) }
+/// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Job {
     /// The job's definition.
@@ -98,6 +110,25 @@ impl From<SetError> for JobChangeError {
 ///
 /// A change is written on this node and reaches the other control nodes shortly afterwards. Of two concurrent
 /// changes to a job, the later one wins.
+///
+/// # Examples
+///
+/// ```
+/// use phalanx::{Count, Jobs, job_class};
+///
+/// job_class! { struct Consumer = "consumer", version 1 { task: String => () } }
+///
+/// # async fn example(control: phalanx::Control) -> Result<(), Box<dyn std::error::Error>> {
+/// // Keep three consumers of the queue `orders` running.
+/// let spec = Jobs::spec::<Consumer>("shop/orders".parse()?, &"orders".to_owned(), Count::Exactly(3))?;
+/// let jobs = control.jobs();
+/// let name = jobs.apply(spec).await?.name;
+///
+/// // Later, scale the job to five instances, and finally remove it.
+/// jobs.change(&name, |spec| spec.count = Count::Exactly(5)).await?;
+/// jobs.remove(&name).await?;
+/// # Ok(()) }
+/// ```
 #[derive(Clone)]
 pub struct Jobs(Arc<Inner>);
 

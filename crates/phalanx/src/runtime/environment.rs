@@ -36,6 +36,19 @@ impl WallClock for SystemWallClock {
 }
 
 /// A node's external dependencies, which applications and simulators can replace. Cheap to clone.
+///
+/// # Examples
+///
+/// ```
+/// use phalanx::{Control, Environment, FileStore};
+///
+/// # async fn example(secret: phalanx::Secret) -> Result<(), Box<dyn std::error::Error>> {
+/// // Persist the node's state across restarts. The default store is in memory.
+/// let store = FileStore::open("/var/lib/shop/control.store")?;
+/// let environment = Environment::real()?.with_store(store);
+/// let control = Control::builder("shop", &secret).environment(environment).start().await?;
+/// # Ok(()) }
+/// ```
 #[derive(Clone)]
 pub struct Environment {
     /// The network on which the node opens sockets.

@@ -54,6 +54,24 @@ const FILTERS_MAX: usize = 10_000;
 ///
 /// A message published on any control node reaches the subscribers on all of them. No background work starts
 /// until the first use.
+///
+/// # Examples
+///
+/// ```
+/// use phalanx::Topic;
+///
+/// const HEAT: Topic<f32> = Topic::json("plant/+/heat");
+///
+/// # async fn example(control: phalanx::Control) -> Result<(), Box<dyn std::error::Error>> {
+/// let topics = control.topics();
+/// let mut readings = topics.subscribe(&HEAT).await?;
+/// topics.publish("plant/7/heat", &HEAT, &21.5).await?;
+///
+/// while let Some(message) = readings.next().await {
+///     println!("{}: {} °C", message.topic(), message.value()?);
+/// }
+/// # Ok(()) }
+/// ```
 #[derive(Clone)]
 pub struct Topics(Inbox);
 

@@ -76,6 +76,26 @@ impl Control {
 ///
 /// Await it to get all outputs or the first error, or stream the results with [`in_order`](Self::in_order) or
 /// [`as_they_come`](Self::as_they_come). Dropping the future or stream stops the tasks in flight.
+///
+/// # Examples
+///
+/// ```
+/// use phalanx::job_class;
+///
+/// job_class! { struct Square = "square", version 1 { task: u64 => u64 } }
+///
+/// # async fn example(control: phalanx::Control) -> Result<(), Box<dyn std::error::Error>> {
+/// // Collect all outputs, in input order.
+/// let squares = control.map::<Square>(1..=4).await?;
+/// assert_eq!(squares, [1, 4, 9, 16]);
+///
+/// // Or handle each result as soon as its task ends.
+/// let mut results = control.map::<Square>(0..1_000).per_worker(2).as_they_come();
+/// while let Some((index, result)) = results.next().await {
+///     println!("task {index} returned {}", result?);
+/// }
+/// # Ok(()) }
+/// ```
 #[must_use = "no task runs until this is awaited or its results are polled"]
 pub struct MapTasks<'a, C: JobClass> {
     control: Control,

@@ -50,6 +50,25 @@ impl Control {
 }
 
 /// A builder for running one task, created by [`Control::run`]. Await it to run the task.
+///
+/// # Examples
+///
+/// ```
+/// use std::time::Duration;
+///
+/// use phalanx::{Requirements, job_class};
+///
+/// job_class! { struct Transcode = "transcode", version 1 { task: String => u64 } }
+///
+/// # async fn example(control: phalanx::Control) -> Result<(), Box<dyn std::error::Error>> {
+/// let frames = control
+///     .run::<Transcode>("intro.mp4".to_owned())
+///     .requirements(Requirements { selector: "gpu".parse()?, ..Requirements::default() })
+///     .deadline(Duration::from_secs(600))
+///     .await?;
+/// println!("transcoded {frames} frames");
+/// # Ok(()) }
+/// ```
 #[must_use = "nothing runs until it is awaited"]
 pub struct RunTask<C: JobClass> {
     control: Control,

@@ -61,6 +61,23 @@ impl From<SetError> for CertificateChangeError {
 }
 
 /// A handle for issuing and revoking a cluster's certificates and tokens. Cheap to clone.
+///
+/// # Examples
+///
+/// ```
+/// use phalanx::NodeId;
+///
+/// # async fn example(control: phalanx::Control) -> Result<(), Box<dyn std::error::Error>> {
+/// let certificates = control.certificates();
+///
+/// // Revoke the access of an operator who has left the team.
+/// certificates.revoke(&NodeId::new("alice")?).await?;
+///
+/// for status in certificates.list() {
+///     println!("{}: revoked = {}", status.name, status.is_revoked);
+/// }
+/// # Ok(()) }
+/// ```
 #[derive(Clone)]
 pub struct Certificates {
     cluster: String,
