@@ -266,15 +266,15 @@ mod tests {
         assert!(wrong.iter().any(|error| error.starts_with("docker.keep: unknown key")), "{wrong:?}");
         assert_eq!(wrong.len(), 3, "{wrong:?}");
         let both = read(&(LEAST.to_owned() + "[docker]\nimage = \"app\"\n")).unwrap_err();
-        assert_eq!(both, ["docker: give either this or [process]"]);
+        assert_eq!(both, ["docker: give either [docker] or [process], not both"]);
     }
 
     #[test]
     fn invalid_jobs_are_rejected() {
         let parallel =
             read(&LEAST.replace("[process]", "update = { max-parallel = 0 }\n[process]")).unwrap_err();
-        assert!(parallel[0].contains("0 instances at a time"), "{parallel:?}");
+        assert!(parallel[0].contains("at least 1 instance at a time"), "{parallel:?}");
         let large = LEAST.to_owned() + &format!("arguments = [\"{}\"]\n", "x".repeat(40 << 10));
-        assert!(read(&large).unwrap_err()[0].contains("is longer than"));
+        assert!(read(&large).unwrap_err()[0].contains("bytes long, but the limit is"));
     }
 }

@@ -141,9 +141,9 @@ mod tests {
         ];
         let ended = ended.map(|(task, end)| (task, Ending::told("camera", end.state(), &end.to_string())));
         let account = Account::new(seen, &BTreeSet::from([task_id(4)]), &ended.into());
-        assert_eq!(account.words(), "of 4 tasks 1 killed, 1 left, 2 succeeded");
+        assert_eq!(account.words(), "4 tasks (1 killed, 1 left, 2 succeeded)");
         insta::assert_snapshot!(format!("{:#}", account.form(&id("worker-1"))));
         let none = Account::new(BTreeSet::from([task_id(9)]), &BTreeSet::new(), &BTreeMap::new());
-        assert_eq!(none.words(), "of 1 task 1 forgotten");
+        assert_eq!(none.words(), "1 task (1 forgotten)");
     }
 }
