@@ -1,9 +1,11 @@
 //! Runs a real etcd as a child process of a test, on free ports and in a temporary directory.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use phalanx_base::Host;
@@ -31,9 +33,16 @@ impl Drop for RealEtcd {
     }
 }
 
-/// Returns a TCP port that was free a moment ago.
+/// Returns a TCP port that was free a moment ago, and that no earlier call has returned. The kernel may pick a
+/// released port again, which would give two members of a cluster the same one.
 pub(crate) fn free_port() -> u16 {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
+    static USED: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
+    loop {
+        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        if USED.lock().unwrap().insert(port) {
+            return port;
+        }
+    }
 }
 
 impl RealEtcd {
