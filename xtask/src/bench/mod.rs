@@ -1,5 +1,4 @@
-//! `cargo xtask bench`: builds the benchmark in release mode without default features, and replaces this
-//! process with it.
+//! `cargo xtask bench`: builds the benchmark in release mode, and replaces this process with it.
 
 use std::io::{IsTerminal, stderr};
 use std::path::Path;
@@ -24,7 +23,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
         }
     }
     let mut command = cargo(&root);
-    command.args(["bench", "--package", "tests", "--no-default-features", "--bench", "bench"]);
+    command.args(["bench", "--package", "bench", "--bench", "bench"]);
     if !stderr().is_terminal() {
         command.arg("--quiet");
     }

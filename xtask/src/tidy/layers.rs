@@ -61,6 +61,8 @@ const BELOW_EXAMPLES: &[&str] =
 
 /// The integration tests, which may use the individual crates directly.
 const SCENARIOS: &str = "tests";
+/// The benchmarks, which may use the same crates as the integration tests.
+const BENCHMARKS: &str = "bench";
 
 /// The package that compiles the manual's code snippets, which may use every library.
 const PAGES: &str = "pages";
@@ -117,6 +119,7 @@ fn is_known(name: &str) -> bool {
             SIMULATIONS,
             EXAMPLES,
             SCENARIOS,
+            BENCHMARKS,
             PAGES,
             ALONE,
             CHECKS,
@@ -147,7 +150,9 @@ fn may_use(from: &str, to: &str) -> bool {
         SIMULATIONS => to == SIMULATOR,
         ALONE => to == FACADE,
         EXAMPLES => [FACADE, SIMULATOR, OPERATOR].contains(&to) || BELOW_EXAMPLES.contains(&to),
-        SCENARIOS => is_library_below_facade(to) || [FACADE, SIMULATOR, OPERATOR, WEB, PROGRAM].contains(&to),
+        SCENARIOS | BENCHMARKS => {
+            is_library_below_facade(to) || [FACADE, SIMULATOR, OPERATOR, WEB, PROGRAM].contains(&to)
+        }
         PAGES => is_library_below_facade(to) || [FACADE, SIMULATOR, OPERATOR, WEB].contains(&to),
         upper if UPPER.contains(&upper) => to == BASE || BELOW_UPPER.contains(&to),
         _ => to == BASE,
