@@ -33,6 +33,7 @@ const SERVERS: &[Server] = &[
         package: "prometheus",
         tests: &[Within("metrics::promtool::"), Within("prometheus::")],
     },
+    Server { program: "faketime", package: "faketime", tests: &[Within("stored::version_0_1_12")] },
     Server { program: "chromium", package: "chromium", tests: &[Binary("browser")] },
     Server { program: PAHO, package: "python3-paho-mqtt", tests: &[Binary("paho"), Binary("clients")] },
     Server {

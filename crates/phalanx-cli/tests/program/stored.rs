@@ -3,6 +3,8 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::process::Command;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde_json::Value;
 
@@ -89,4 +91,57 @@ fn cluster_of_format_1_resumes_with_its_state() {
     let kept = ended["tasks"].as_array().unwrap().iter().find(is_kept).unwrap_or_else(|| panic!("{ended:#}"));
     let logs = control.cli(&["task", "logs", kept["task"].as_str().unwrap()]);
     assert!(logs.out.starts_with("kept\n"), "{logs:?}");
+}
+
+/// The Unix time at which the fixture `version-0.1.12` was written.
+const WRITTEN_AT: i64 = 1_798_251_806;
+
+/// Sets the wall clock of the processes in `env` back to `unix_time`, with libfaketime.
+#[expect(clippy::disallowed_methods, reason = "the offset is relative to the real clock")]
+fn set_clock(env: &mut TestEnv, unix_time: i64) {
+    let library = Command::new("faketime").args(["-m", "-f", "+0", "printenv", "LD_PRELOAD"]).output();
+    let library = String::from_utf8(library.expect("faketime is installed").stdout).unwrap();
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs().cast_signed();
+    env.variables.extend([
+        ("LD_PRELOAD", library.trim().to_owned()),
+        ("FAKETIME", format!("{:+}", unix_time - now)),
+        ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
+    ]);
+}
+
+#[test]
+fn version_0_1_12_opens_with_everything_that_it_stored() {
+    let mut env = env_with_stored("version-0.1.12");
+    // Certificates and earlier versions of objects expire, so the test runs on the day of the fixture.
+    set_clock(&mut env, WRITTEN_AT + 60);
+    let disk = env.path("disk");
+    copy(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/stored/version-0.1.12/disk"), &disk);
+    let control = env.agent("control-1", &[]);
+    control.wait_until_ready();
+    let (listen, disk) = (control.listen(), disk.to_str().unwrap());
+    let role = ["--role", "worker", "--config", "worker.toml", "--discover", &listen];
+    let data = ["--drivers.kv.enabled", "--drivers.data.folder", disk, "--drivers.data.bytes-max", "64MiB"];
+    let worker = env.agent("worker-1", &[&role[..], &data].concat());
+    worker.wait_until_ready();
+    let run = |line: &str| control.cli(&line.split(' ').collect::<Vec<_>>());
+    let column = |line: &str, key: &str| -> Vec<Value> {
+        run(line).json().as_array().unwrap().iter().map(|row| row[key].clone()).collect()
+    };
+
+    run("job wait shop/web").exits_with(0);
+    assert_eq!(run("job describe shop/web -o json").json()["count"], 2);
+
+    eventually("the set is readable", || (run("data get notes/today").out == "second\n").then_some(()));
+    let numbers: String = (1..=20_000).map(|number| format!("{number}\n")).collect();
+    assert!(run("data get notes/numbers").exits_with(0).out == numbers);
+    run("data get notes/gone").exits_with(3);
+    let versions = column("data history notes/today -o json", "blake3");
+    let oldest = versions.last().and_then(Value::as_str).unwrap();
+    assert_eq!(run(&format!("data get notes/today --version {oldest}")).out, "first\n");
+
+    assert_eq!(run("kv get worker-1 mode").exits_with(0).out.trim(), "night");
+    assert_eq!(run("topic retained").exits_with(0).out, "plant/7/heat 21.5\n");
+    assert_eq!(column("certificates -o json", "name"), ["alice", "bob"]);
+    assert_eq!(column("certificates -o json", "state"), ["valid", "revoked"]);
+    assert!(column("audit -o json", "action").contains(&"revoke".into()));
 }
