@@ -3,6 +3,7 @@
 //! They include the checks that a change must pass (`test`, `tidy`) and the demo (`cluster-demo`). They are
 //! written in Rust, so that they run wherever the project builds. This file only dispatches to a task.
 
+mod api;
 mod bench;
 mod cargo;
 mod cluster_demo;
@@ -50,6 +51,8 @@ const USAGE: &str = "cargo xtask TASK
       check that the nodes, CLI and examples of an earlier version work with this one; takes minutes
         --program PATH      use this prebuilt executable of the earlier version
         --without-examples  skip the examples
+  record-api REVISION
+      record the public API of a release, which `cargo xtask test` then checks for breaking changes
   help
       print this help
 ";
@@ -70,6 +73,7 @@ fn main() -> ExitCode {
         "instructions" => instructions::run(rest),
         "release" => release::run(rest),
         "compat" => compat::run(rest),
+        "record-api" => api::record(rest),
         "help" | "--help" | "-h" => {
             print!("{USAGE}");
             Ok(ExitCode::SUCCESS)

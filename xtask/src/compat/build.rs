@@ -11,7 +11,7 @@ use crate::cargo::cargo;
 #[derive(Debug)]
 pub(super) struct Source {
     /// The directory with the version's committed files.
-    files: PathBuf,
+    pub(super) files: PathBuf,
     /// The target directory for building that version.
     target: PathBuf,
 }
@@ -36,7 +36,11 @@ pub(super) fn source(workspace: &Workspace, revision: &str) -> Result<Source, St
             .map_err(|error| format!("cannot run git: {error}"))?;
         let packed = archive.stdout.take().ok_or("git archive has no stdout pipe")?;
         run(Command::new("tar").arg("-x").arg("-C").arg(&source.files).stdin(packed))?;
-        archive.wait().map_err(|error| format!("cannot wait for git archive: {error}"))?;
+        let status = archive.wait().map_err(|error| format!("cannot wait for git archive: {error}"))?;
+        if !status.success() {
+            let _ = fs::remove_dir_all(&source.files);
+            return Err(format!("git archive of {revision} failed: {status}"));
+        }
     }
     Ok(source)
 }
@@ -127,7 +131,7 @@ fn output(command: &mut Command) -> Result<String, String> {
     }
 }
 
-fn run(command: &mut Command) -> Result<(), String> {
+pub(super) fn run(command: &mut Command) -> Result<(), String> {
     let status = command.status().map_err(|error| format!("cannot run {command:?}: {error}"))?;
     if status.success() { Ok(()) } else { Err(format!("{command:?} failed: {status}")) }
 }

@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use crate::Workspace;
+use crate::cargo::cargo;
 use upgrade::Order;
 
 /// The command-line options of `cargo xtask compat`.
@@ -52,6 +53,12 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     }
     println!("{} is compatible with this version", options.revision);
     Ok(ExitCode::SUCCESS)
+}
+
+/// Runs cargo on the files of `revision`, with this workspace's target directory.
+pub(crate) fn run_cargo_at(workspace: &Workspace, revision: &str, arguments: &str) -> Result<(), String> {
+    let source = build::source(workspace, revision)?;
+    build::run(cargo(&source.files).args(arguments.split(' ')).arg("--target-dir").arg(&workspace.target))
 }
 
 fn parse(arguments: &[String]) -> Result<Options, String> {

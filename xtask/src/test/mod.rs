@@ -147,6 +147,7 @@ fn run_one(step: &Step, workspace: &Workspace) -> Outcome {
     let result = match &step.action {
         Action::Skip(reason) => return Outcome::Skipped(reason.clone()),
         Action::Tidy => crate::tidy::check(workspace).map(|()| Tally::ONE_PASSED).map_err(Tally::one_failed),
+        Action::Api => crate::api::check(workspace).map(|()| Tally::ONE_PASSED).map_err(Tally::one_failed),
         Action::Run(command) => {
             process::run(command, workspace).map(|()| Tally::ONE_PASSED).map_err(Tally::one_failed)
         }

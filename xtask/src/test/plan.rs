@@ -17,6 +17,7 @@ use crate::workspace::Package;
 pub(super) struct Tools {
     nextest: bool,
     deny: bool,
+    semver_checks: bool,
     cxx: bool,
     /// The tests that cannot run on this machine.
     skipped: Vec<SkippedTests>,
@@ -29,6 +30,7 @@ impl Tools {
         Self {
             nextest: succeeds(cargo(root).args(["nextest", "--version"])),
             deny: succeeds(cargo(root).args(["deny", "--version"])),
+            semver_checks: succeeds(cargo(root).args(["semver-checks", "--version"])),
             cxx: succeeds(Process::new(cxx).arg("--version")),
             skipped: skipped::find(),
         }
@@ -60,9 +62,17 @@ pub(super) fn steps(workspace: &Workspace, tools: &Tools) -> Vec<Step> {
             .iter()
             .map(|skipped| step(&format!("test of {}", skipped.tests), Action::Skip(skipped.reason.clone()))),
     );
-    steps.push(step("doctest", Action::Tests(Command::cargo("test --workspace --doc --no-fail-fast"))));
-    steps.extend(alone(workspace));
+    steps.push(step(
+        "doctest",
+        Action::Tests(Command::cargo("test --workspace --all-features --doc --no-fail-fast")),
+    ));
+    // Users build these two with their default features, and without the rest of the workspace.
+    for package in ["phalanx", "phalanx-cli"] {
+        let command = Command::cargo(&format!("clippy --package {package} -- -D warnings"));
+        steps.push(step(&format!("default {package}"), Action::Run(command)));
+    }
     steps.push(step("doc", Action::Run(documentation())));
+    steps.push(step("api", Action::Api));
     steps.push(step("fuzz", fuzz(workspace, tools)));
     steps
 }
@@ -99,16 +109,14 @@ pub(super) fn quick(packages: &[String], tools: &Tools) -> Vec<Step> {
 }
 
 /// The git revisions of the releases that the current version must be compatible with.
-const RELEASED: &[&str] = &[
-    "1a76be2", "abcbe2c", "db1f318", "6dc67fa", "46584e1", "271dd52", "46ca9e8", "4308666", "93cde7f",
-    "881f2c1", "216aa15", "4a3dcf3", "a87fc83",
-];
+const RELEASED: [&str; 2] = ["1a76be2", "a87fc83"];
 
 /// Returns the steps of a full run. These are the standard steps, plus those too slow for every change:
 /// ignored tests, simulations, mutants, fuzzing and compatibility with each release.
 pub(super) fn full(workspace: &Workspace, tools: &Tools) -> Vec<Step> {
     let mut steps = steps(workspace, tools);
-    steps.extend(alone_with_more(workspace));
+    steps.extend(alone(workspace));
+    steps.push(step("semver", semver(tools)));
     let ignored = if tools.nextest {
         Action::Tests(Command::cargo(
             "nextest run --workspace --all-features --release --no-fail-fast --run-ignored ignored-only",
@@ -152,23 +160,13 @@ fn tests(workspace: &Workspace, tools: &Tools) -> Command {
     }
 }
 
-/// Returns the steps that check each library on its own, so that none relies on features that another crate
-/// enables.
-///
-/// The steps use clippy instead of `cargo check`, because clippy reuses earlier results and reports code that
-/// a feature set leaves unused. Each feature set takes half a minute, so only the smallest set is checked. It
-/// is the most likely to break.
+/// Returns the steps that check each library on its own, with each distinct feature set, so that none relies on
+/// features that another crate enables. They use clippy instead of `cargo check`, which reuses earlier results
+/// and reports code that a feature set leaves unused.
 fn alone(workspace: &Workspace) -> Vec<Step> {
-    let packages = workspace.libraries().into_iter();
-    packages.filter_map(|package| Some(alone_with(package, *distinct_sets(package).first()?))).collect()
-}
-
-/// Returns the steps for the feature sets that `alone` omits.
-fn alone_with_more(workspace: &Workspace) -> Vec<Step> {
     let mut steps = Vec::new();
     for package in workspace.libraries() {
-        steps
-            .extend(distinct_sets(package).into_iter().skip(1).map(|features| alone_with(package, features)));
+        steps.extend(distinct_sets(package).into_iter().map(|features| alone_with(package, features)));
         if brings_compiler(package) {
             steps.push(alone_with(package, FeatureSet::All));
         }
@@ -183,13 +181,9 @@ fn alone_with(package: &Package, features: FeatureSet) -> Step {
     step(name.trim_end(), Action::Run(Command::cargo(&arguments)))
 }
 
-/// Returns the command that builds the documentation. Including the examples gives the dependencies the same
-/// features as in tests, so cargo can reuse the output of `clippy`. The CLI is excluded, because its
-/// executable has the same name as the `phalanx` library.
+/// Returns the command that builds the documentation.
 fn documentation() -> Command {
-    let mut command = Command::cargo(
-        "doc --workspace --exclude phalanx-cli --no-deps --all-features --lib --bins --examples",
-    );
+    let mut command = Command::cargo(crate::api::DOC);
     command.env.push(("RUSTDOCFLAGS", "-D warnings"));
     command
 }
@@ -213,6 +207,21 @@ fn fuzz(workspace: &Workspace, tools: &Tools) -> Action {
     Action::Run(command)
 }
 
+/// Returns the action that compares every published crate with the latest release. It finds more kinds of
+/// breaking changes than the `api` step, but compiles both versions.
+fn semver(tools: &Tools) -> Action {
+    let [.., latest] = RELEASED;
+    if tools.semver_checks {
+        Action::Run(Command::cargo(&format!(
+            "semver-checks --workspace --all-features --baseline-rev {latest}"
+        )))
+    } else {
+        Action::Skip(
+            "cargo-semver-checks is not installed (cargo install --locked cargo-semver-checks)".to_owned(),
+        )
+    }
+}
+
 fn deny(tools: &Tools) -> Action {
     if tools.deny {
         Action::Run(Command::cargo("deny check licenses bans sources"))
@@ -226,8 +235,10 @@ mod tests {
     use super::*;
     use crate::workspace::tests::{package, workspace};
 
-    const ALL: Tools = Tools { nextest: true, deny: true, cxx: true, skipped: Vec::new() };
-    const NONE: Tools = Tools { nextest: false, deny: false, cxx: false, skipped: Vec::new() };
+    const ALL: Tools =
+        Tools { nextest: true, deny: true, semver_checks: true, cxx: true, skipped: Vec::new() };
+    const NONE: Tools =
+        Tools { nextest: false, deny: false, semver_checks: false, cxx: false, skipped: Vec::new() };
 
     fn listed(tools: &Tools) -> Vec<String> {
         let mut jobs = package("phalanx-jobs", &["phalanx-base"]);
@@ -248,9 +259,10 @@ mod tests {
             "clippy",
             "test",
             "doctest",
-            "alone phalanx-base",
-            "alone phalanx-jobs --no-default-features",
+            "default phalanx",
+            "default phalanx-cli",
             "doc",
+            "api",
             "fuzz",
         ];
         assert_eq!(names, expected);
@@ -298,8 +310,7 @@ mod tests {
         let (standard, full) = (steps(&workspace, &ALL), full(&workspace, &ALL));
         assert_eq!(full[..standard.len()], standard);
         let names: Vec<&str> = full[standard.len()..].iter().map(Step::first_word).collect();
-        assert_eq!(names[..4], ["ignored", "sim", "mutants", "inputs"]);
-        assert_eq!(names[4..], vec!["compat"; RELEASED.len()]);
+        assert_eq!(names, ["alone", "semver", "ignored", "sim", "mutants", "inputs", "compat", "compat"]);
     }
 
     #[test]

@@ -15,6 +15,8 @@ pub(super) struct Step {
 pub(super) enum Action {
     /// Runs the rules of `cargo xtask tidy` in this process.
     Tidy,
+    /// Compares the documented API with that of the latest release.
+    Api,
     /// Runs a command that must succeed.
     Run(Command),
     /// Runs a command that must succeed, and counts its tests. Running no test is a failure.
@@ -51,6 +53,7 @@ impl fmt::Display for Step {
         write!(f, "{}: ", self.name)?;
         match &self.action {
             Action::Tidy => f.write_str("cargo xtask tidy"),
+            Action::Api => f.write_str("compare the output of `doc` with the released API"),
             Action::Run(command) | Action::Tests(command) => command.fmt(f),
             Action::Skip(reason) => write!(f, "SKIP, {reason}"),
         }
